@@ -4,10 +4,10 @@
 //! reference to its value. The value is written once by the flush, and once more if most of its
 //! file is no longer referenced when a compaction reads the record.
 //!
-//! In the format below, `birth` is a random id of the file. The engine stores one *range* (shard),
-//! whose share of the keys is its *span*. `epoch` increases with each split of the range, and shows
-//! whether the file may hold values that now belong to the other half. *Range time* is the range's
-//! replicated clock.
+//! In the format below, `unique_id` is random. The engine stores one *range* (shard), whose share
+//! of the keys is its *span*. `epoch` increases with each split of the range, and shows whether the
+//! file may hold values that now belong to the other half. *Range time* is the range's replicated
+//! clock.
 //!
 //! Invariants:
 //! * A blob file is never changed. It belongs to the LSM tree as long as a current table refers to
@@ -19,8 +19,8 @@
 //!   0  magic     8 bytes
 //!   8  version   u32   2 if the range had split, else 1
 //!  12  epoch     u32   of the span it was written with; zero in version 1
-//!  16  birth     u128
-//!  32  checksum  u64   xxh3 of [0, 32), seeded by birth id and offset 0
+//!  16  unique_id u128
+//!  32  checksum  u64   xxh3 of [0, 32), seeded by unique id and offset 0
 //! stored blocks from 40 on, one per value (`table/format.rs`)
 //!
 //! reference, the value of a record whose `value_bytes` has bit 30 set:
@@ -39,16 +39,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use holdfast_env::{Disk, File};
 
-use crate::checksum::{self, BirthId};
+use crate::checksum::{self, UniqueId};
 use crate::codec::{Decoder, Encode};
 use crate::deletion_queue::Obsolete;
 use crate::error::{Error, Result};
+use crate::file_writer::{FileWriter, Throttle};
 use crate::limits::VALUE_BYTES_MAX;
 use crate::options::Compression;
 use crate::shared::BlockKey;
-use crate::sink::{Sink, Throttle};
 use crate::span::FIRST_EPOCH;
-use crate::table::{FileContext, FileDescriptor, Handle, ReadMode, missing_is_corrupt, read_block};
+use crate::table::{
+    BlockHandle, FileContext, FileDescriptor, ReadMode, missing_is_corrupt, read_block,
+};
 
 const MAGIC: &[u8; 8] = b"HFBLOBS\n";
 /// The newest version of the format.
@@ -65,7 +67,7 @@ pub(crate) const REFERENCE_BYTES: usize = 32;
 pub(crate) struct BlobRef {
     pub(crate) file: u64,
     /// Offset and stored length of the value's block in that file.
-    pub(crate) handle: Handle,
+    pub(crate) handle: BlockHandle,
     /// Length of the value, bytes.
     pub(crate) raw: u32,
     /// Time at which the value expires, in milliseconds of the range's replicated clock. It lets
@@ -90,7 +92,7 @@ impl BlobRef {
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut decoder = Decoder::new(bytes);
         let file = decoder.u64()?;
-        let handle = Handle { offset: decoder.u64()?, bytes: decoder.u32()? };
+        let handle = BlockHandle { offset: decoder.u64()?, bytes: decoder.u32()? };
         let raw = decoder.u32()?;
         let expires_at = Some(decoder.u64()?).filter(|at_ms| *at_ms != NEVER_MS);
         let reference = Self { file, handle, raw, expires_at };
@@ -125,10 +127,11 @@ impl BlobFile {
         }
         let mut header = [0; HEADER_BYTES];
         file.read_exact_at(&mut header, 0).map_err(|e| missing_is_corrupt(e, &path, "read"))?;
-        let span_epoch = claimed_epoch(&header).unwrap_or(0);
+        let span_epoch = read_epoch(&header).unwrap_or(0);
         if header[..] != encode_header(descriptor.birth, span_epoch)[..] {
             let other = "blob file is not the one listed in the manifest";
-            return Err(newer(&path, &header).unwrap_or_else(|| Error::corrupt(&path, 0, other)));
+            return Err(newer_format_error(&path, &header)
+                .unwrap_or_else(|| Error::corrupt(&path, 0, other)));
         }
         let cache_id = context.shared.next_cache_id();
         context.shared.keep_open(cache_id, file);
@@ -203,7 +206,7 @@ impl BlobFile {
         let handle = reference.handle;
         let take = |content: &[u8]| -> Arc<[u8]> { content.into() };
         let content = read_block(file.as_ref(), &self.path, &self.descriptor, handle, take);
-        let content = self.context.void_if_destroyed(content)?;
+        let content = self.context.check_destroyed(content)?;
         if content.len() != reference.raw as usize {
             return Err(Error::corrupt(&self.path, handle.offset, "value has the wrong length"));
         }
@@ -213,7 +216,7 @@ impl BlobFile {
     /// Fills `buffer` with the file's bytes at `offset`, without verifying them.
     pub(crate) fn read_raw(&self, offset: u64, buffer: &mut [u8]) -> Result<()> {
         let read = self.file()?.read_exact_at(buffer, offset);
-        self.context.void_if_destroyed(read.map_err(|e| missing_is_corrupt(e, &self.path, "read")))
+        self.context.check_destroyed(read.map_err(|e| missing_is_corrupt(e, &self.path, "read")))
     }
 
     fn file(&self) -> Result<Arc<dyn File>> {
@@ -230,20 +233,20 @@ impl Drop for BlobFile {
     }
 }
 
-/// Returns the birth id in a header whose checksum is right, for callers without a manifest.
-pub(crate) fn claimed_birth(header: &[u8]) -> Option<BirthId> {
+/// Returns the unique id in a header whose checksum is right, for callers without a manifest.
+pub(crate) fn read_unique_id(header: &[u8]) -> Option<UniqueId> {
     let birth = Decoder::new(header.get(16..)?).u128()?;
-    (header == encode_header(birth, claimed_epoch(header)?)).then_some(birth)
+    (header == encode_header(birth, read_epoch(header)?)).then_some(birth)
 }
 
 /// Returns the epoch in a header, without verifying it.
-fn claimed_epoch(header: &[u8]) -> Option<u64> {
+fn read_epoch(header: &[u8]) -> Option<u64> {
     Decoder::new(header.get(12..)?).u32().map(u64::from)
 }
 
 /// Returns an error if a newer binary wrote the file. The fields read here keep their offsets in
 /// every version of the format.
-pub(crate) fn newer(path: &Path, header: &[u8]) -> Option<Error> {
+pub(crate) fn newer_format_error(path: &Path, header: &[u8]) -> Option<Error> {
     let covered = header.get(..32).filter(|covered| covered.starts_with(MAGIC))?;
     let found = Decoder::new(header.get(8..)?).u32().filter(|found| *found > VERSION)?;
     let birth = Decoder::new(header.get(16..)?).u128()?;
@@ -252,7 +255,7 @@ pub(crate) fn newer(path: &Path, header: &[u8]) -> Option<Error> {
     (sum == checksum::at(birth, 0, covered)).then_some(Error::Newer { path, found, known: VERSION })
 }
 
-fn encode_header(birth: BirthId, span_epoch: u64) -> Vec<u8> {
+fn encode_header(birth: UniqueId, span_epoch: u64) -> Vec<u8> {
     let (version, epoch) = if span_epoch > FIRST_EPOCH {
         (VERSION, u32::try_from(span_epoch).expect("each epoch halves a span of 64 bits"))
     } else {
@@ -270,7 +273,7 @@ fn encode_header(birth: BirthId, span_epoch: u64) -> Vec<u8> {
 
 /// A blob file being written.
 pub(crate) struct BlobWriter {
-    sink: Sink,
+    file_writer: FileWriter,
     compression: Compression,
 }
 
@@ -279,32 +282,32 @@ impl BlobWriter {
         disk: &dyn Disk,
         path: &Path,
         number: u64,
-        birth: BirthId,
+        birth: UniqueId,
         span_epoch: u64,
         compression: Compression,
         throttle: Throttle,
     ) -> Result<Self> {
-        let mut sink = Sink::create(disk, path, number, birth, throttle)?;
-        sink.append(&encode_header(birth, span_epoch));
-        Ok(Self { sink, compression })
+        let mut file_writer = FileWriter::create(disk, path, number, birth, throttle)?;
+        file_writer.append(&encode_header(birth, span_epoch));
+        Ok(Self { file_writer, compression })
     }
 
     /// Bytes of the file so far.
     pub(crate) fn bytes(&self) -> u64 {
-        self.sink.position()
+        self.file_writer.position()
     }
 
     /// Appends a value, which expires at `expires_at` if at all.
     pub(crate) fn add(&mut self, value: &[u8], expires_at: Option<u64>) -> Result<BlobRef> {
-        let handle = self.sink.append_block(value, self.compression);
-        self.sink.write_if_full()?;
+        let handle = self.file_writer.append_block(value, self.compression);
+        self.file_writer.write_if_full()?;
         let raw = u32::try_from(value.len()).expect("values are bounded");
-        Ok(BlobRef { file: self.sink.number(), handle, raw, expires_at })
+        Ok(BlobRef { file: self.file_writer.number(), handle, raw, expires_at })
     }
 
     /// Writes the rest and syncs the file; the caller syncs the directory.
     pub(crate) fn finish(self) -> Result<FileDescriptor> {
-        self.sink.finish()
+        self.file_writer.finish()
     }
 }
 
@@ -318,12 +321,12 @@ mod tests {
         assert_eq!(encode_header(7, 1)[..17], *b"HFBLOBS\n\x01\0\0\0\0\0\0\0\x07");
         let split = encode_header(7, 3);
         assert_eq!(split[..17], *b"HFBLOBS\n\x02\0\0\0\x03\0\0\0\x07");
-        assert_eq!((claimed_birth(&split), claimed_epoch(&split)), (Some(7), Some(3)));
+        assert_eq!((read_unique_id(&split), read_epoch(&split)), (Some(7), Some(3)));
     }
 
     #[test]
     fn reference_is_read_as_it_was_written_and_a_cut_one_is_refused() {
-        let handle = Handle { offset: 1 << 40, bytes: 70_000 };
+        let handle = BlockHandle { offset: 1 << 40, bytes: 70_000 };
         let reference = BlobRef { file: 7, handle, raw: 69_000, expires_at: Some(5) };
         let bytes = reference.encode();
         assert_eq!(BlobRef::decode(&bytes), Some(reference));

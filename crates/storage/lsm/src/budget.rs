@@ -19,7 +19,7 @@ const BURST: Duration = Duration::from_millis(100);
 const WAIT_MAX: Duration = Duration::from_millis(50);
 /// Maximum number of waits for one charge, whatever the clock says.
 const WAITS_MAX: u32 = 10_000;
-/// Number of flushes during a rewrite (see [`RewriteBudget`]) after which it stops waiting.
+/// Number of flushes during a rewrite (see [`SplitRewriteBudget`]) after which it stops waiting.
 const FLUSHES_UNTIL_URGENT: u64 = 2;
 
 /// A token bucket for the I/O of compactions and flushes.
@@ -76,11 +76,11 @@ impl IoBudget {
 }
 
 /// The rate limit of the compactions that follow the split of a shard. Both halves begin with the
-/// same tables, and each drops the other's keys. No writer depends on these *rewrites*, so they can
-/// be slow. But a rewrite occupies a worker, so it stops waiting once flushes may have made other
-/// compactions due.
+/// same tables, and each drops the other's keys. No writer depends on these *split rewrites*, so
+/// they can be slow. But a rewrite occupies a worker, so it stops waiting once flushes may have
+/// made other compactions due.
 #[derive(Debug, Default)]
-pub(crate) struct RewriteBudget {
+pub(crate) struct SplitRewriteBudget {
     budget: Option<IoBudget>,
     /// Number of flushes of all engines, including those that have failed for lack of space.
     flushes: AtomicU64,
@@ -91,9 +91,9 @@ pub(crate) struct RewriteBudget {
 /// The number of flushes before a throttled job began. The job is a rewrite, or the gradual
 /// deletion of the files that one has replaced.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct RewriteStart(u64);
+pub(crate) struct SplitRewriteStart(u64);
 
-impl RewriteBudget {
+impl SplitRewriteBudget {
     pub(crate) fn new(budget: Option<IoBudget>) -> Self {
         Self { budget, ..Self::default() }
     }
@@ -106,12 +106,17 @@ impl RewriteBudget {
         self.flushes.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn start(&self) -> RewriteStart {
-        RewriteStart(self.flushes.load(Ordering::Relaxed))
+    pub(crate) fn start(&self) -> SplitRewriteStart {
+        SplitRewriteStart(self.flushes.load(Ordering::Relaxed))
     }
 
     /// Like [`IoBudget::wait_for`], for the job that began at `start`.
-    pub(crate) fn wait_for(&self, start: RewriteStart, bytes: u64, is_canceled: &dyn Fn() -> bool) {
+    pub(crate) fn wait_for(
+        &self,
+        start: SplitRewriteStart,
+        bytes: u64,
+        is_canceled: &dyn Fn() -> bool,
+    ) {
         let is_urgent = || {
             self.flushes.load(Ordering::Relaxed) >= start.0 + FLUSHES_UNTIL_URGENT
                 || self.is_lifted.load(Ordering::Relaxed)

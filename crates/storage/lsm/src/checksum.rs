@@ -1,16 +1,16 @@
 //! Checksums that depend on the file and the offset of the bytes they cover.
 //!
 //! A plain checksum accepts a block that a disk wrote to the wrong place or that belongs to an
-//! older file of the same name. A checksum seeded with the file's random birth id and the offset
-//! does not.
+//! older file of the same name. A checksum seeded with the file's unique id and the offset does
+//! not.
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
 /// A random id that a file gets when it is created; a copy or hard link of the file keeps it.
-pub(crate) type BirthId = u128;
+pub(crate) type UniqueId = u128;
 
-/// Checksum of `bytes` at `offset` of the file `birth`.
-pub(crate) fn at(birth: BirthId, offset: u64, bytes: &[u8]) -> u64 {
+/// Checksum of `bytes` at `offset` of the file with `unique_id`.
+pub(crate) fn at(birth: UniqueId, offset: u64, bytes: &[u8]) -> u64 {
     xxh3_64_with_seed(bytes, seed(birth, offset))
 }
 
@@ -18,7 +18,7 @@ pub(crate) fn at(birth: BirthId, offset: u64, bytes: &[u8]) -> u64 {
 pub(crate) struct FileChecksum(Xxh3);
 
 impl FileChecksum {
-    pub(crate) fn new(birth: BirthId) -> Self {
+    pub(crate) fn new(birth: UniqueId) -> Self {
         Self(Xxh3::with_seed(seed(birth, u64::MAX)))
     }
 
@@ -31,7 +31,7 @@ impl FileChecksum {
     }
 }
 
-fn seed(birth: BirthId, offset: u64) -> u64 {
+fn seed(birth: UniqueId, offset: u64) -> u64 {
     // `defect!` is true only if a test enables this seeded bug: the position is ignored.
     if holdfast_env::defect!(CHECKSUM_WITHOUT_POSITION) {
         return 0;

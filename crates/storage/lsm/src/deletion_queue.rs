@@ -71,7 +71,7 @@ struct Inner {
     retired: Vec<Arc<Memtable>>,
     /// Whether the next files are the input of a *rewrite*: a compaction that drops the other
     /// half's keys after a range (shard) has split. These files are deleted gradually.
-    follows_rewrite: bool,
+    follows_split_rewrite: bool,
     /// The number of files that have become obsolete so far.
     obsolete_files: u64,
     /// The obsolete files that still exist, each with the value of `obsolete_files` before it.
@@ -95,7 +95,7 @@ impl DeletionQueue {
         inner.obsolete_files += 1;
     }
 
-    pub(crate) fn note_cleared(&self, item: &Obsolete) {
+    pub(crate) fn note_deleted(&self, item: &Obsolete) {
         if let Obsolete::File(path) = item {
             self.inner.lock().undeleted.remove(path);
         }
@@ -143,24 +143,24 @@ impl DeletionQueue {
     }
 
     /// Records that the input of a rewrite after a split is about to be queued.
-    pub(crate) fn note_rewrite(&self) {
-        self.inner.lock().follows_rewrite = true;
+    pub(crate) fn note_split_rewrite(&self) {
+        self.inner.lock().follows_split_rewrite = true;
     }
 
-    /// Takes the files that were queued after [`DeletionQueue::note_rewrite`].
-    pub(crate) fn take_rewritten(&self) -> Vec<Obsolete> {
+    /// Takes the files that were queued after [`DeletionQueue::note_split_rewrite`].
+    pub(crate) fn take_split_rewrite_inputs(&self) -> Vec<Obsolete> {
         let mut inner = self.inner.lock();
-        if !std::mem::take(&mut inner.follows_rewrite) {
+        if !std::mem::take(&mut inner.follows_split_rewrite) {
             return Vec::new();
         }
         inner.items.extract_if(.., |item| item.is_file()).collect()
     }
 
     /// Takes everything queued so far, except memtables that are still read, items whose deletion
-    /// failed recently, and the files of [`DeletionQueue::take_rewritten`].
+    /// failed recently, and the files of [`DeletionQueue::take_split_rewrite_inputs`].
     pub(crate) fn take(&self) -> Vec<Obsolete> {
         let mut inner = self.inner.lock();
-        let keeps_files = inner.follows_rewrite;
+        let keeps_files = inner.follows_split_rewrite;
         let is_taken = |item: &mut Obsolete| !(keeps_files && item.is_file());
         let mut items: Vec<_> = inner.items.extract_if(.., is_taken).collect();
         let (failed, polls) = &mut inner.failed;

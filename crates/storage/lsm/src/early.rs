@@ -42,23 +42,23 @@ use crate::tree::{Tree, TreeState};
 use crate::version::Version;
 
 /// The weight in level 0 of a table whose memtable was not reduced.
-pub(crate) const FULL_WEIGHT: u64 = 1_000;
+pub(crate) const LEVEL0_FULL_WEIGHT: u64 = 1_000;
 
 /// Smallest memtable that is sealed while it is written to, bytes.
 const BUSY_BYTES_MIN: u64 = 16 << 20;
 /// Such a memtable has at least 1 / this of the bytes of all data, unless it is reduced.
-const BUSY_SHARE: u64 = 4;
+const BUSY_DIVISOR: u64 = 4;
 /// Up to this many reduced memtables replace one of the usual size.
 pub(crate) const REDUCTION_MAX: u64 = 3;
 /// Smallest memtable that is sealed because it is quiet, bytes. Smaller ones would make many tiny
 /// tables and free little.
 const QUIET_BYTES_MIN: u64 = 2 << 20;
 /// A quiet memtable that is sealed has at least one in this many of the bytes of all data.
-const QUIET_SHARE: u64 = 8;
+const QUIET_DIVISOR: u64 = 8;
 
 /// Unless writes are close to stalling, level 0 waits until it has one in this many of the bytes
 /// that its compaction would rewrite in the next level.
-const MERGED_SHARE: u64 = 3;
+const MERGED_DIVISOR: u64 = 3;
 /// It does not wait if those are fewer than this, bytes.
 const MERGED_BYTES_MIN: u64 = 64 << 20;
 
@@ -100,7 +100,9 @@ impl Tree {
         if bytes < threshold || is_behind(state, &self.options) {
             return;
         }
-        state.active.set_weight(FULL_WEIGHT.min(bytes * FULL_WEIGHT / sizes.usual));
+        state
+            .active
+            .set_level0_weight(LEVEL0_FULL_WEIGHT.min(bytes * LEVEL0_FULL_WEIGHT / sizes.usual));
         self.rotate();
     }
 
@@ -116,41 +118,42 @@ impl Tree {
 
 /// Gives all tables of level 0 their full weight, and marks them *urgent*: their compaction does
 /// not wait until they are large relative to the next level.
-pub(crate) fn restore_weights(version: &Version) {
+pub(crate) fn restore_level0_weights(version: &Version) {
     for table in version.level(0).iter() {
-        table.set_weight(FULL_WEIGHT);
+        table.set_level0_weight(LEVEL0_FULL_WEIGHT);
         table.set_urgent();
     }
 }
 
 /// Whether level 0 has to be compacted. The result can change to `true` for the same version.
 pub(crate) fn is_level0_due(version: &Version, options: &EngineOptions) -> bool {
-    version.level(0).len() >= options.level0_tables && level0_milli(version, options) >= FULL_WEIGHT
+    version.level(0).len() >= options.level0_tables
+        && level0_score_milli(version, options) >= LEVEL0_FULL_WEIGHT
 }
 
 /// Returns the weight of level 0, in thousandths of that at which it is due.
-pub(crate) fn level0_milli(version: &Version, options: &EngineOptions) -> u64 {
+pub(crate) fn level0_score_milli(version: &Version, options: &EngineOptions) -> u64 {
     let tables = version.level(0);
     // Writes continue during the compaction, and their tables must not cause a write stall.
     let is_crowded = tables.len() >= options.level0_tables.midpoint(options.level0_tables_slow);
-    let weight = if is_crowded || is_level0_read(version) {
-        FULL_WEIGHT * tables.len() as u64
+    let level0_weight = if is_crowded || is_level0_read(version) {
+        LEVEL0_FULL_WEIGHT * tables.len() as u64
     } else {
-        tables.iter().map(|table| table.weight()).sum()
+        tables.iter().map(|table| table.level0_weight()).sum()
     };
-    let milli = weight / options.level0_tables as u64;
-    if is_crowded || milli < FULL_WEIGHT || tables.iter().any(|table| table.is_urgent()) {
+    let milli = level0_weight / options.level0_tables as u64;
+    if is_crowded || milli < LEVEL0_FULL_WEIGHT || tables.iter().any(|table| table.is_urgent()) {
         return milli;
     }
     let is_early = is_merge_early(version.level_bytes(0), level0_merge_bytes(version, options));
-    if is_early { FULL_WEIGHT - 1 } else { milli }
+    if is_early { LEVEL0_FULL_WEIGHT - 1 } else { milli }
 }
 
 /// Whether a level 0 of `bytes` is too small to rewrite `merged_bytes` of the next level for it.
 fn is_merge_early(bytes: u64, merged_bytes: u64) -> bool {
     // `squeezed!` yields the constant, except in simulations that choose the small value.
     merged_bytes >= holdfast_env::squeezed!("merges of level 0", MERGED_BYTES_MIN, 4 << 10)
-        && bytes < merged_bytes / MERGED_SHARE
+        && bytes < merged_bytes / MERGED_DIVISOR
 }
 
 fn is_level0_read(version: &Version) -> bool {
@@ -164,7 +167,7 @@ pub(crate) fn is_behind(state: &TreeState, options: &EngineOptions) -> bool {
 
 /// Returns the size at which a quiet memtable is sealed, given `data_bytes` of flushed data.
 fn quiet_bytes(data_bytes: u64) -> u64 {
-    (data_bytes / QUIET_SHARE).max(QUIET_BYTES_MIN)
+    (data_bytes / QUIET_DIVISOR).max(QUIET_BYTES_MIN)
 }
 
 /// The sizes at which a memtable that is being written to is sealed, bytes.
@@ -177,7 +180,7 @@ struct SealSizes {
 
 impl SealSizes {
     fn of(table_bytes: u64, blob_bytes: u64, options: &EngineOptions) -> Self {
-        let share = (table_bytes + blob_bytes) / BUSY_SHARE;
+        let share = (table_bytes + blob_bytes) / BUSY_DIVISOR;
         let usual = share.max(BUSY_BYTES_MIN).min(options.memtable_bytes);
         // No compaction would merge the short blob files again.
         let parts = if blob_bytes > table_bytes { 1 } else { REDUCTION_MAX };

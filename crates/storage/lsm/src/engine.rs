@@ -16,7 +16,7 @@ use bytes::Bytes;
 use holdfast_env::{Disk, Entropy};
 use holdfast_model::{LogIndex, Revision};
 
-use crate::early::restore_weights;
+use crate::early::restore_level0_weights;
 use crate::error::{Error, Result};
 use crate::held::HeldState;
 use crate::jobs::{Defragmentation, Job, next_compaction, next_flush, next_job};
@@ -24,7 +24,7 @@ use crate::links;
 use crate::open::open_tree;
 use crate::options::EngineOptions;
 use crate::read::{
-    Direction, IsWanted, KeyRange, List, Scan, VersionCursor, VersionQuery, collect_changes,
+    Direction, IsWanted, KeyRange, ListScan, Scan, VersionCursor, VersionQuery, collect_changes,
     collect_versions, count_keys, get_many, sample_keys,
 };
 use crate::replace::{self, Verified};
@@ -79,18 +79,18 @@ impl Engine {
     /// that are published already, as when a restore imports old versions; readers may then see a
     /// part of it.
     ///
-    /// `gate` is the position in the journal after the entries of this batch. The batch is not
-    /// flushed before the journal is durable up to there. Cost: memory operations only; never waits
-    /// for a disk.
+    /// `journal_position` is the position in the journal after the entries of this batch. The batch
+    /// is not flushed before the journal is durable up to there. Cost: memory operations only;
+    /// never waits for a disk.
     ///
     /// # Panics
     /// If a data key is written twice in one revision or in one after `point`, or if `point`
     /// goes back.
     ///
     /// # Errors
-    /// [`Error::Void`] after [`Engine::destroy`].
-    pub fn write(&self, batch: Batch, point: ReadPoint, gate: u64) -> Result<()> {
-        self.tree.write(&batch, point, gate)
+    /// [`Error::Invalidated`] after [`Engine::destroy`].
+    pub fn write(&self, batch: Batch, point: ReadPoint, journal_position: u64) -> Result<()> {
+        self.tree.write(&batch, point, journal_position)
     }
 
     /// Returns the newest published read point.
@@ -173,7 +173,9 @@ impl Engine {
         let mut found = find()?;
         for _ in 0..BLOCKS_MAX {
             found = match &found {
-                Lookup::NeedsIo(Some(block)) if block.table.load_resident(block.handle) => find()?,
+                Lookup::NeedsIo(Some(block)) if block.table.load_from_page_cache(block.handle) => {
+                    find()?
+                }
                 _ => break,
             };
         }
@@ -200,8 +202,8 @@ impl Engine {
 
     /// Like [`Engine::multi_get`], for a caller that needs only a part of each record: `keep`
     /// extracts it before the next blob value is read, so that no two of them are in memory. With a
-    /// `stand_in`, blob values are not read, and the records have its placeholder instead. Without
-    /// [`EngineOptions::expires_at`], they are read regardless.
+    /// `blob_placeholder`, blob values are not read, and the records have the result of that
+    /// function instead. Without [`EngineOptions::expires_at`], they are read regardless.
     ///
     /// # Errors
     /// As [`Engine::get`].
@@ -210,13 +212,13 @@ impl Engine {
         family: Family,
         keys: &[&[u8]],
         at: ReadPoint,
-        stand_in: Option<Placeholder>,
+        blob_placeholder: Option<Placeholder>,
         keep: impl Fn(Record) -> T,
     ) -> Result<Vec<Option<T>>> {
         let state = self.tree.state.load();
-        let stand_in = stand_in.filter(|_| self.blobs_know_expiry());
-        let skipping_blobs = |mode: ReadMode| match (mode, stand_in) {
-            (ReadMode::FromDisk, Some(stand_in)) => ReadMode::SkipBlobs(stand_in),
+        let blob_placeholder = blob_placeholder.filter(|_| self.blobs_know_expiry());
+        let skipping_blobs = |mode: ReadMode| match (mode, blob_placeholder) {
+            (ReadMode::FromDisk, Some(blob_placeholder)) => ReadMode::SkipBlobs(blob_placeholder),
             (mode, _) => mode,
         };
         get_many(
@@ -288,7 +290,7 @@ impl Engine {
         let range = KeyRange::new(range);
         let sources = state.newest_sources(&range, at.revision.0)?;
         let visible = (Family::Data, at.revision.0);
-        let list = List::new(self.tree.context.shared.clone(), state.rows);
+        let list = ListScan::new(self.tree.context.shared.clone(), state.row_cache_id);
         Ok(Scan::new(state, sources, visible, range, Direction::Forward).listing(list))
     }
 
@@ -374,7 +376,7 @@ impl Engine {
         }
         let seqs = SeqRange { min: since.0.saturating_add(1), max: upto.0 };
         let sources = state.change_sources(seqs)?;
-        collect_changes(sources, state.changed_ranges(seqs), since, upto, bytes_max, count_max)
+        collect_changes(sources, state.range_tombstones_in(seqs), since, upto, bytes_max, count_max)
     }
 
     /// Returns the versions of a key of [`Family::Data`] that `at` covers, tombstones included, the
@@ -418,8 +420,8 @@ impl Engine {
     ) -> Result<VersionCursor<'a>> {
         let state = self.tree.state.load_full();
         check_floor(&state, Family::Data, ReadPoint::default().at_revision(query.since))?;
-        let ranges = state.changed_ranges(SeqRange::to(query.upto.0));
-        assert!(ranges.is_empty(), "data that is read by versions is deleted key by key");
+        let range_tombstones = state.range_tombstones_in(SeqRange::to(query.upto.0));
+        assert!(range_tombstones.is_empty(), "data that is read by versions is deleted key by key");
         Ok(VersionCursor::new(state, query, selects, records_max))
     }
 
@@ -497,12 +499,12 @@ impl Engine {
     pub fn want_space(&self, is_wanted: bool) {
         let state = self.tree.state.load();
         if is_wanted {
-            restore_weights(&state.version);
+            restore_level0_weights(&state.version);
         }
         let mut scheduler = state.version.generation.scheduler.lock();
         if scheduler.wants_space != is_wanted {
             scheduler.wants_space = is_wanted;
-            (scheduler.idle_at, scheduler.free_at) = (None, None);
+            (scheduler.no_compaction_at, scheduler.no_useful_flush_at) = (None, None);
         }
     }
 
@@ -567,8 +569,8 @@ impl Engine {
 
     /// Seals the active memtable and holds the newest state, memtables included, while later ones
     /// replace it. Until the result is dropped, its files stay on the disk, and its memtables in
-    /// memory, at least until [`HeldState::leave_memory`] returns true. Cost: memory only, and a
-    /// flush that would otherwise have come later.
+    /// memory, at least until [`HeldState::release_memtables`] returns true. Cost: memory only, and
+    /// a flush that would otherwise have come later.
     pub fn hold(&self) -> HeldState {
         let _writer = self.tree.writer.lock();
         self.tree.rotate();
@@ -603,8 +605,8 @@ impl Engine {
     /// or if `point` is before the durable point.
     ///
     /// # Errors
-    /// [`Error::Unflushed`] if a memtable has records; [`Error::Void`]; environment and corruption
-    /// errors. Nothing is staged then, and the call can be repeated.
+    /// [`Error::Unflushed`] if a memtable has records; [`Error::Invalidated`]; environment and
+    /// corruption errors. Nothing is staged then, and the call can be repeated.
     pub fn stage_links(&self, dir: &Path, batch: Batch, point: ReadPoint) -> Result<Verified> {
         links::stage(&self.tree, dir, &batch, point)
     }
@@ -624,14 +626,15 @@ impl Engine {
     /// Replaces everything the engine holds, memtables included, with a snapshot (see
     /// [`Staging`](crate::Staging)), and publishes its read point.
     ///
-    /// `gate` is the journal's end after it was truncated for the snapshot. The directory is moved;
-    /// nothing may be written meanwhile; scans that already run continue on the old state.
+    /// `journal_position` is the journal's end after it was truncated for the snapshot. The
+    /// directory is moved; nothing may be written meanwhile; scans that already run continue on the
+    /// old state.
     ///
     /// # Errors
     /// [`Error::NotDurable`]: nothing happened, try again when the journal is durable up to
-    /// `gate`. [`Error::NoSpace`]: nothing happened, try again.
-    pub fn switch_to(&self, staged: &Verified, gate: u64) -> Result<ReadPoint> {
-        replace::switch_to(&self.tree, staged, gate)
+    /// `journal_position`. [`Error::NoSpace`]: nothing happened, try again.
+    pub fn switch_to(&self, staged: &Verified, journal_position: u64) -> Result<ReadPoint> {
+        replace::switch_to(&self.tree, staged, journal_position)
     }
 
     /// Deletes everything, atomically: after a crash the engine is whole or gone.
@@ -643,9 +646,10 @@ impl Engine {
     }
 
     /// Does the same as [`Engine::destroy`], but leaves the files beside the engine's directory,
-    /// where [`is_remains`](crate::is_remains) recognises them: delete them with
-    /// [`Remains`](crate::Remains), then [`remove_remains`](crate::remove_remains). Reads that
-    /// still run fail with [`Error::Void`].
+    /// where [`is_abandoned_dir`](crate::is_abandoned_dir) recognises them: delete them with
+    /// [`GradualDeletion`](crate::GradualDeletion), then
+    /// [`remove_abandoned`](crate::remove_abandoned). Reads that still run fail with
+    /// [`Error::Invalidated`].
     ///
     /// # Errors
     /// As [`Engine::destroy`].
@@ -684,7 +688,8 @@ impl Engine {
         let seq_max = at.seq_max(family);
         let hash = key_hash(family, key);
         if family == Family::Data
-            && let Some(row) = self.tree.context.shared.rows().get(state.rows, key, hash, seq_max)
+            && let Some(row) =
+                self.tree.context.shared.row_cache().get(state.row_cache_id, key, hash, seq_max)
         {
             return Ok(Lookup::Found(Some(row)));
         }

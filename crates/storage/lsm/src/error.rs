@@ -19,10 +19,12 @@ pub enum Error {
     },
     /// The journal (the write-ahead log) is not yet durable far enough for the change. Wait and
     /// retry.
-    #[error("the journal is durable up to position {durable}, but the change needs {gate}")]
+    #[error(
+        "the journal is durable up to position {durable}, but the change needs {journal_position}"
+    )]
     NotDurable {
         /// The position the journal must reach.
-        gate: u64,
+        journal_position: u64,
         /// The position it has reached.
         durable: u64,
     },

@@ -27,11 +27,11 @@ pub fn check_formats(disk: &dyn Disk, dir: &Path) -> Result<()> {
         Ok(None) | Err(_) => return Ok(()),
     };
     let files = disk.list(&generation).unwrap_or_default();
-    files.iter().find_map(|path| newer(disk, path)).map_or(Ok(()), Err)
+    files.iter().find_map(|path| newer_format_error(disk, path)).map_or(Ok(()), Err)
 }
 
 /// Returns an error if a newer binary wrote this table, blob file or manifest.
-fn newer(disk: &dyn Disk, path: &Path) -> Option<Error> {
+fn newer_format_error(disk: &dyn Disk, path: &Path) -> Option<Error> {
     let name = path.file_name()?.to_str()?;
     let is_table = table_number(name).is_some();
     let is_blob = blob_number(name).is_some();
@@ -43,9 +43,9 @@ fn newer(disk: &dyn Disk, path: &Path) -> Option<Error> {
         let offset = file.len().ok()?.checked_sub(FOOTER_BYTES as u64)?;
         let mut footer = [0; FOOTER_BYTES];
         file.read_exact_at(&mut footer, offset).ok()?;
-        return Footer::newer(path, &footer, offset);
+        return Footer::newer_format_error(path, &footer, offset);
     }
     let mut head = [0; blob::HEADER_BYTES];
     file.read_exact_at(&mut head, 0).ok()?;
-    if is_blob { blob::newer(path, &head) } else { newer_manifest(path, &head) }
+    if is_blob { blob::newer_format_error(path, &head) } else { newer_manifest(path, &head) }
 }

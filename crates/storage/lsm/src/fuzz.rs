@@ -15,8 +15,8 @@ use crate::checksum;
 use crate::manifest::{Edit, decode_current, read_manifest};
 use crate::table::fuzz;
 
-/// The *birth id* of every file here: the random ID with which a file's checksums are seeded.
-const BIRTH: u128 = 7;
+/// The unique id of every file here, which seeds its checksums.
+const UNIQUE_ID: u128 = 7;
 
 const TARGETS: [Target; 3] = [
     ("edit", |bytes| Edit::decode(bytes).is_some()),
@@ -39,7 +39,7 @@ pub(crate) fn put(bytes: &mut [u8], at: usize, sum: u64) {
 fn use_manifest(bytes: &[u8]) -> bool {
     let mut sealed = bytes.to_vec();
     let birth = |bytes: &[u8]| Some(u128::from_le_bytes(*bytes.get(16..32)?.first_chunk()?));
-    let birth = birth(&sealed).unwrap_or(BIRTH);
+    let birth = birth(&sealed).unwrap_or(UNIQUE_ID);
     let mut at = 32;
     while let Some(length) = sealed.get(at + 4..at + 8) {
         let length = length.to_vec();

@@ -1,7 +1,7 @@
 //! A generation: one directory of the LSM tree, with its manifest, its tables, and the state of its
 //! job scheduler.
 //!
-//! Installing a Raft snapshot replaces the generation with another. The old one becomes *void*, and
+//! Installing a Raft snapshot replaces the generation with another. The old one is *invalidated*:
 //! jobs that began under it fail when they commit.
 //!
 //! The engine has no timers. Worker threads *poll* it for jobs a few times a second, so delays are
@@ -45,21 +45,21 @@ pub(crate) struct SchedulerState {
     pub(crate) space_limit: Option<SpaceLimit>,
     /// The watermark at which a compaction ran out of space although its output was estimated to
     /// fit. At that watermark, the whole input of a compaction has to fit.
-    pub(crate) misjudged_at: Option<u64>,
+    pub(crate) underestimated_at: Option<u64>,
     /// Version, watermark, split epoch and whether level 0 was due, when there was last nothing to
     /// compact. Hundreds of trees are polled often, so this result is cached. It stays true until
     /// one of the four changes or a job releases its tables.
-    pub(crate) idle_at: Option<(u64, u64, u64, bool)>,
-    /// Version and newest watermark at which such a flush was last found to be useless, because no
-    /// compaction would gain enough from that watermark. A cached result, like `idle_at`.
-    pub(crate) free_at: Option<(u64, u64)>,
+    pub(crate) no_compaction_at: Option<(u64, u64, u64, bool)>,
+    /// Version and newest watermark at which a flush was last found to be useless, because no
+    /// compaction would gain enough from that watermark. A cached result, like `no_compaction_at`.
+    pub(crate) no_useful_flush_at: Option<(u64, u64)>,
     /// The last log entry in the active memtable, and how many polls in a row found it there. Many
     /// polls mean that writes have stopped.
     pub(crate) quiet: (LogIndex, u32),
     /// The version, and how many polls found that the log entry which set the newest watermark is
     /// not flushed. Compactions cannot use that watermark until it is, so a long wait can cause a
     /// flush.
-    pub(crate) held_back: (u64, u32),
+    pub(crate) unflushed_watermark_polls: (u64, u32),
     /// The version, and how many polls during it found the memtable not empty while space was
     /// wanted.
     pub(crate) unflushed: (u64, u32),
@@ -104,7 +104,7 @@ pub(crate) struct Generation {
     /// Held while an edit is written, synced and installed: edits have one order.
     pub(crate) manifest: Mutex<ManifestLog>,
     pub(crate) scheduler: Mutex<SchedulerState>,
-    is_void: AtomicBool,
+    is_invalidated: AtomicBool,
     deletion_queue: Arc<DeletionQueue>,
 }
 
@@ -122,7 +122,7 @@ impl Generation {
             next_file: AtomicU64::new(next_file),
             manifest: Mutex::new(manifest),
             scheduler: Mutex::default(),
-            is_void: AtomicBool::new(false),
+            is_invalidated: AtomicBool::new(false),
             deletion_queue,
         }
     }
@@ -153,9 +153,9 @@ impl Generation {
         self.dir.join(blob_name(number))
     }
 
-    /// Ends the generation: its jobs are void, and its directory is deleted after its last reader.
+    /// Ends the generation: its jobs fail, and its directory is deleted after its last reader.
     pub(crate) fn end(&self) {
-        self.is_void.store(true, Ordering::Release);
+        self.is_invalidated.store(true, Ordering::Release);
         // No others follow: compactions begin under the same lock, while the generation is current.
         self.take_compactions().iter().for_each(|compaction| compaction.fail());
     }
@@ -166,14 +166,14 @@ impl Generation {
         std::mem::take(&mut self.scheduler.lock().compactions)
     }
 
-    pub(crate) fn is_void(&self) -> bool {
-        self.is_void.load(Ordering::Acquire)
+    pub(crate) fn is_invalidated(&self) -> bool {
+        self.is_invalidated.load(Ordering::Acquire)
     }
 
-    /// Returns [`Error::Void`] once the generation has ended. Jobs call this while they work, so
-    /// that the space of their files is freed soon.
+    /// Returns [`Error::Invalidated`] once the generation has ended. Jobs call this while they
+    /// work, so that the space of their files is freed soon.
     pub(crate) fn check(&self) -> Result<()> {
-        if self.is_void() {
+        if self.is_invalidated() {
             return Err(Error::Void);
         }
         Ok(())
@@ -182,7 +182,7 @@ impl Generation {
 
 impl Drop for Generation {
     fn drop(&mut self) {
-        if self.is_void() {
+        if self.is_invalidated() {
             self.deletion_queue.push(Obsolete::Directory(std::mem::take(&mut self.dir)));
         }
     }

@@ -23,9 +23,9 @@ type Tables = OnceLock<Arc<Version>>;
 
 /// The held states whose records are not all in tables yet, each by its newest memtable.
 #[derive(Default)]
-pub(crate) struct Holds(Mutex<Vec<(Weak<Memtable>, Weak<Tables>)>>);
+pub(crate) struct HeldStates(Mutex<Vec<(Weak<Memtable>, Weak<Tables>)>>);
 
-impl Holds {
+impl HeldStates {
     /// Records the tables after the flush of a memtable, for the states that end with it.
     pub(crate) fn flushed(&self, memtable: &Arc<Memtable>, version: &Arc<Version>) {
         self.0.lock().retain(|(newest, tables)| {
@@ -56,9 +56,9 @@ impl fmt::Debug for HeldState {
 impl HeldState {
     /// Holds the newest state. The caller has the writer's lock and has sealed the active memtable.
     pub(crate) fn new(tree: &Tree) -> Self {
-        // `swap` guards the replacement of the tree's memtables and tables. It keeps a flush from
-        // finishing before the newest memtable is registered.
-        let _swap = tree.swap.lock();
+        // `state_lock` guards the replacement of the tree's memtables and tables. It keeps a flush
+        // from finishing before the newest memtable is registered.
+        let _guard = tree.state_lock.lock();
         let (now, tables) = (tree.state.load_full(), Arc::<Tables>::default());
         if let Some(newest) = now.sealed.first() {
             tree.holds.0.lock().push((Arc::downgrade(newest), Arc::downgrade(&tables)));
@@ -67,10 +67,10 @@ impl HeldState {
         let empty = Memtable::new(tree.context.shared.clone(), now.active.end(), None);
         let sealed = now.sealed.clone();
         let version = now.version.clone();
-        // `rows` is the id under which a state's records are in the row cache. A new id is needed,
-        // because the records that the tree has cached may be newer than this state.
-        let rows = tree.context.shared.rows().new_set();
-        let state = Arc::new(TreeState { active: Arc::new(empty), sealed, version, rows });
+        // A new id in the row cache is needed, because the records that the tree has cached may be
+        // newer than this state.
+        let row_cache_id = tree.context.shared.row_cache().new_id();
+        let state = Arc::new(TreeState { active: Arc::new(empty), sealed, version, row_cache_id });
         Self { state, point: tree.published.load(), tables }
     }
 
@@ -82,8 +82,12 @@ impl HeldState {
         {
             let active = self.state.active.clone();
             let version = version.clone();
-            self.state =
-                Arc::new(TreeState { active, sealed: Vec::new(), version, rows: self.state.rows });
+            self.state = Arc::new(TreeState {
+                active,
+                sealed: Vec::new(),
+                version,
+                row_cache_id: self.state.row_cache_id,
+            });
         }
         self.state.sealed.is_empty()
     }

@@ -1,8 +1,8 @@
 //! Reads an engine's files without opening the engine, for `holdfast inspect`.
 //!
-//! A *family* is a separate key space, like a column family. The *birth id* is a random id of a
-//! file, which seeds its checksums. The *watermark* is the oldest revision that must stay readable.
-//! A *blob file* stores large values outside the tables.
+//! A *family* is a separate key space, like a column family. Each file has a random unique id,
+//! which seeds its checksums, and which the command prints as "birth". The *watermark* is the
+//! oldest revision that must stay readable. A *blob file* stores large values outside the tables.
 //!
 //! Owns: descriptions of tables, blob files, manifests and whole directories.
 //! Must never know: a running engine; how a description is printed.
@@ -23,7 +23,7 @@ use crate::generation::{
 };
 use crate::limits::MANIFEST_BYTES_MAX;
 use crate::manifest::{Edit, edits_of, read_current, read_manifest};
-use crate::table::{self, FileDescriptor, Handle, read_block, verify_file};
+use crate::table::{self, BlockHandle, FileDescriptor, read_block, verify_file};
 use crate::types::{Family, ReadPoint};
 
 /// Number of size classes: class `n` counts values below `2^n` bytes and not below half of that.
@@ -103,7 +103,7 @@ pub struct InspectedRecord {
 pub struct InspectedTable {
     /// Length of the file.
     pub bytes: u64,
-    /// The birth id of the file.
+    /// The unique id of the file.
     pub birth: u128,
     /// The version of its format; from 3 on, its indexes store counts of keys.
     pub format: u32,
@@ -137,7 +137,7 @@ pub struct InspectedFile {
     pub number: u64,
     /// Its length, bytes.
     pub bytes: u64,
-    /// The birth id of the file.
+    /// The unique id of the file.
     pub birth: u128,
     /// Checksum of the whole file.
     pub checksum: u64,
@@ -182,7 +182,7 @@ pub struct InspectedManifest {
 pub struct InspectedBlob {
     /// Length of the file.
     pub bytes: u64,
-    /// The birth id in its header.
+    /// The unique id in its header.
     pub birth: u128,
     /// Header, and the values that tables beside it refer to.
     pub sections: Vec<Section>,
@@ -212,7 +212,7 @@ pub struct InspectedTree {
 /// Reads a table. With `verify` it reads every record and passes them to `visit` until that
 /// returns false.
 ///
-/// The birth id in the file is trusted; only [`directory`] compares it with the manifest.
+/// The unique id in the file is trusted; only [`directory`] compares it with the manifest.
 ///
 /// # Errors
 /// Environment errors. Damage is in [`InspectedTable::problems`].
@@ -281,7 +281,7 @@ fn read_blob(
     found.bytes = file.len().map_err(failed)?;
     let mut header = vec![0; blob::HEADER_BYTES.min(usize::try_from(found.bytes).unwrap_or(0))];
     file.read_exact_at(&mut header, 0).map_err(failed)?;
-    let Some(birth) = blob::claimed_birth(&header) else {
+    let Some(birth) = blob::read_unique_id(&header) else {
         let what = "blob file has an incomplete header".to_owned();
         found.problems.push(Problem { path: path.to_path_buf(), offset: 0, what });
         return Ok(found);
@@ -293,7 +293,7 @@ fn read_blob(
     let mut references: Vec<_> = references.to_vec();
     references.sort_unstable();
     for (_, offset, bytes, raw) in references {
-        let handle = Handle { offset, bytes };
+        let handle = BlockHandle { offset, bytes };
         let length = read_block(file.as_ref(), path, &descriptor, handle, <[u8]>::len);
         match length {
             Ok(length) if length == raw as usize => {}

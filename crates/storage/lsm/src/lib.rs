@@ -9,8 +9,8 @@
 //! Must never know: Raft, transactions, network, tokio.
 //! Invariants:
 //! * Readers see the state after a whole batch of writes (a `ReadPoint`), never a part of a batch.
-//! * A memtable is flushed only once the journal is durable up to a position that the memtable
-//!   records, its *gate*. So the tables never get ahead of the log.
+//! * A memtable is flushed only once the journal is durable up to its last batch. So the tables
+//!   never get ahead of the log.
 //! * A version of a data key is dropped only if a newer one, or a range tombstone, at or below the
 //!   watermark shadows it. A tombstone is dropped only below the watermark, and only if nothing
 //!   older is left under it.
@@ -36,10 +36,8 @@
 //! * A *version* of the tree is its set of tables at one moment. A *generation* is a directory of
 //!   tables with their manifest; installing a Raft snapshot replaces it. `Staging` collects the
 //!   files of that snapshot.
-//! * After a shard splits, both halves share the old files. Keys of the other half are *foreign*,
-//!   and the callback `Owns` identifies a tree's own.
-//! * A `HeldState` is a long-lived consistent view of the tree. `Remains` are the files of a
-//!   destroyed engine, which are deleted gradually.
+//! * After a shard splits, both halves share the old files. Keys of the other half are *foreign*.
+//! * A `HeldState` is a long-lived consistent view of the tree, like a snapshot in RocksDB.
 
 mod blob;
 mod blob_map;
@@ -50,10 +48,12 @@ mod deletion_queue;
 mod early;
 mod engine;
 mod error;
+mod file_writer;
 mod formats;
 #[cfg(test)]
 mod fuzz;
 mod generation;
+mod gradual_deletion;
 mod held;
 pub mod inspect;
 mod jobs;
@@ -66,7 +66,6 @@ mod options;
 mod point;
 mod prefetch;
 mod read;
-mod remains;
 mod replace;
 mod replay;
 mod row_table;
@@ -76,7 +75,6 @@ mod schedules;
 mod scrub;
 mod sector;
 mod shared;
-mod sink;
 mod snapshot;
 mod span;
 mod stats;
@@ -93,11 +91,11 @@ mod watermark;
 pub use engine::Engine;
 pub use error::{Error, Result};
 pub use formats::check_formats;
+pub use gradual_deletion::Remains;
 pub use held::HeldState;
 pub use jobs::{DefragmentState, Defragmentation, Job, JobKind};
 pub use options::{CompactionStyle, Compression, EngineOptions, ExpiresAt, HeadBytes};
 pub use read::{IsWanted, Scan, VersionCursor, VersionPosition, VersionQuery};
-pub use remains::Remains;
 pub use replace::{
     Completed, Staging, Verified, abandon_dir, is_remains, remove_remains, staged_for, staging_dir,
 };

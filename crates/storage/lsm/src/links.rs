@@ -4,23 +4,22 @@
 //! Tables and blob files never change, so both trees can have a hard link to each. Each tree caches
 //! a file under its own id, and removes only its own link.
 //!
-//! A `Version` is the tree's set of tables and blob files at one moment, and a *pinned* file
-//! cannot be deleted. *Internal* records are those of all column families but `Data`. `Verified`
-//! is a staged directory whose files are durable and checked.
+//! A `Version` is the tree's set of tables and blob files at one moment, and a *pinned* file cannot
+//! be deleted. *Internal* records are those of all column families but `Data`.
 //!
 //! Invariants:
 //! * The files are pinned while they are linked.
-//! * No link is returned that was made after the tree was destroyed. So [`Remains`], which deletes
-//!   a destroyed tree gradually, may truncate a file that has only one link.
+//! * No link is returned that was made after the tree was destroyed. So [`GradualDeletion`], which
+//!   deletes a destroyed tree gradually, may truncate a file that has only one link.
 //! * Nothing refers to the staged directory: after a failure or a crash it is simply deleted.
 //!
-//! [`Remains`]: crate::Remains
+//! [`GradualDeletion`]: crate::GradualDeletion
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use holdfast_env::{Disk, OpenMode, open_patiently};
+use holdfast_env::{Disk, OpenMode, open_with_retries};
 
 use crate::blob_map::BlobMap;
 use crate::checksum::FileChecksum;
@@ -30,7 +29,7 @@ use crate::manifest::{LeveledTable, encode_manifest};
 use crate::memtable::{Memtable, MemtableEnd};
 use crate::replace::{Verified, create_empty};
 use crate::snapshot::PinnedFile;
-use crate::table::{Indexes, missing_is_corrupt, verify_file};
+use crate::table::{IndexLoading, missing_is_corrupt, verify_file};
 use crate::tree::Tree;
 use crate::types::{Batch, Family, ReadPoint};
 use crate::version::Version;
@@ -75,8 +74,9 @@ fn assert_follows(durable: ReadPoint, batch: &Batch, point: ReadPoint) {
     let is_later = point.index >= durable.index && point.revision >= durable.revision;
     assert!(is_later, "read points never go back");
     let records = batch.operations().iter().map(|o| (o.family, o.seq));
-    let ranges = batch.range_tombstones().iter().map(|(family, range)| (*family, range.seq));
-    for (family, seq) in records.chain(ranges) {
+    let range_tombstones =
+        batch.range_tombstones().iter().map(|(family, range)| (*family, range.seq));
+    for (family, seq) in records.chain(range_tombstones) {
         assert!(family != Family::Data, "a staged batch has only internal records");
         let is_newest = (durable.index.0..=point.index.0).contains(&seq);
         assert!(is_newest, "a staged batch is newer than the tables, and its read point covers it");
@@ -109,7 +109,7 @@ fn populate(
     base.added_blobs.extend(blobs.iter().map(|used| *used.file.descriptor()));
     let manifest = encode_manifest(&base, tree.entropy.u128());
     // The writes of both trees wait until the second one has opened the files.
-    Verified::finish(tree.context.disk.as_ref(), dir, &manifest, Indexes::Lazy)
+    Verified::finish(tree.context.disk.as_ref(), dir, &manifest, IndexLoading::Lazy)
 }
 
 fn write_batch(
@@ -118,8 +118,8 @@ fn write_batch(
     batch: &Batch,
     point: ReadPoint,
 ) -> Result<JobOutput> {
-    // The gate is the position up to which the write-ahead log must be durable before a flush.
-    let end = MemtableEnd { point, gate: 0 };
+    // The batch is not in the write-ahead log, so there is no position to wait for.
+    let end = MemtableEnd { point, journal_position: 0 };
     let memtable = Arc::new(Memtable::new(tree.context.shared.clone(), end, None));
     memtable.insert(batch, end);
     // Writes the table without adding it to this tree.
@@ -137,7 +137,7 @@ fn link_or_copy(disk: &dyn Disk, file: &PinnedFile, to: &Path) -> Result<()> {
         }
         Err(error) => return Err(Error::io("link", to, error)),
     }
-    let links = open_patiently(|| disk.open(to, OpenMode::Read)).and_then(|file| file.links());
+    let links = open_with_retries(|| disk.open(to, OpenMode::Read)).and_then(|file| file.links());
     if links.map_err(|e| Error::io("count the links of", to, e))? > 1 {
         return Ok(());
     }
@@ -150,7 +150,8 @@ fn link_or_copy(disk: &dyn Disk, file: &PinnedFile, to: &Path) -> Result<()> {
 fn copy(disk: &dyn Disk, file: &PinnedFile, to: &Path) -> Result<()> {
     let failed = |action| move |e| Error::io(action, to, e);
     let descriptor = file.descriptor();
-    let target = open_patiently(|| disk.open(to, OpenMode::CreateNew)).map_err(failed("create"))?;
+    let target =
+        open_with_retries(|| disk.open(to, OpenMode::CreateNew)).map_err(failed("create"))?;
     target.allocate(descriptor.bytes).map_err(failed("reserve"))?;
     let mut hasher = FileChecksum::new(descriptor.birth);
     let mut buffer = Vec::new();
@@ -161,7 +162,7 @@ fn copy(disk: &dyn Disk, file: &PinnedFile, to: &Path) -> Result<()> {
         file.read_raw(offset, &mut buffer)?;
         hasher.update(&buffer);
         target.write_all_at(&buffer, offset).map_err(failed("write"))?;
-        target.write_out(offset, bytes);
+        target.start_writeback(offset, bytes);
         offset += bytes;
     }
     if hasher.digest() != descriptor.checksum {

@@ -7,7 +7,7 @@
 //!       MANIFEST           which tables make up the tree
 //!       0000000002.tbl     tables
 //!       0000000003.blob    large values the tables refer to
-//! DIR.gone                 the remains of an engine being destroyed
+//! DIR.gone                 the files of an engine being destroyed
 //! DIR.1.gone               the same, of a later engine in DIR
 //! ```
 
@@ -27,7 +27,7 @@ use crate::generation::{
     CURRENT_NAME, Generation, MANIFEST_NAME, blob_number, generation_name, is_generation_name,
     table_number,
 };
-use crate::held::Holds;
+use crate::held::HeldStates;
 use crate::manifest::{
     Edit, LeveledTable, ManifestLog, read_current, read_manifest, write_current,
 };
@@ -38,7 +38,7 @@ use crate::sector;
 use crate::shared::Shared;
 use crate::stats::Counters;
 use crate::swap::ArcSwap;
-use crate::table::{FileContext, Indexes, Table, TableFile};
+use crate::table::{FileContext, IndexLoading, Table, TableFile};
 use crate::tree::{Durable, Tree, TreeState};
 use crate::version::Version;
 use crate::watermark::Watermarks;
@@ -61,18 +61,19 @@ pub(crate) fn open_tree(
     let generation_dir = dir.join(generation_name(number));
     sync_directories(context.disk.as_ref(), &[&generation_dir, dir])?;
     let version =
-        load_version(&context, entropy.as_ref(), &generation_dir, number, Indexes::Eager)?;
+        load_version(&context, entropy.as_ref(), &generation_dir, number, IndexLoading::Eager)?;
     delete_orphans(context.disk.as_ref(), dir, &version)?;
     // The last revision and log index in the tables, and the oldest revision that they can serve.
     let point = version.point;
     let floor = version.floor;
-    // `gate` is the position up to which the journal must be synced before the memtable may be
-    // flushed; an empty memtable has none.
-    let active =
-        Arc::new(Memtable::new(context.shared.clone(), MemtableEnd { point, gate: 0 }, None));
-    // A new id, under which the node's row cache holds this engine's records.
-    let rows = context.shared.rows().new_set();
-    let state = TreeState { active, sealed: Vec::new(), version: Arc::new(version), rows };
+    // An empty memtable has no journal position to wait for.
+    let active = Arc::new(Memtable::new(
+        context.shared.clone(),
+        MemtableEnd { point, journal_position: 0 },
+        None,
+    ));
+    let row_cache_id = context.shared.row_cache().new_id();
+    let state = TreeState { active, sealed: Vec::new(), version: Arc::new(version), row_cache_id };
     let published = PublishedPoint::default();
     published.store(point);
     Ok(Tree {
@@ -84,7 +85,7 @@ pub(crate) fn open_tree(
         published,
         state: ArcSwap::from_pointee(state),
         // Serializes replacements of `state`.
-        swap: Mutex::new(()),
+        state_lock: Mutex::new(()),
         writer: Mutex::new(()),
         // The revisions up to which compactions may drop old versions.
         watermarks: Watermarks::of_tables(floor),
@@ -94,23 +95,23 @@ pub(crate) fn open_tree(
         // Bytes written since a memtable or level 0 was last read; unread memtables stay smaller.
         unread: UnreadBytes::default(),
         // The long-lived read views that wait for their memtables to be flushed.
-        holds: Holds::default(),
+        holds: HeldStates::default(),
     })
 }
 
 /// Returns the directory that a destroyed engine is moved to before it is deleted.
-pub(crate) fn gone_path(dir: &Path) -> PathBuf {
+pub(crate) fn abandoned_path(dir: &Path) -> PathBuf {
     let mut name = dir.file_name().unwrap_or_default().to_os_string();
     name.push(".gone");
     dir.with_file_name(name)
 }
 
-/// Returns a name for the engine in `dir` whose [`gone_path`] is free: `dir` itself, or with a
+/// Returns a name for the engine in `dir` whose [`abandoned_path`] is free: `dir` itself, or with a
 /// number while the rest of an earlier engine is still there.
 pub(crate) fn free_name(disk: &dyn Disk, dir: &Path) -> std::io::Result<PathBuf> {
     let (mut name, mut number) = (dir.to_path_buf(), 0_u64);
     // Ends: each name that is taken belongs to a directory on the disk.
-    while disk.exists(&gone_path(&name))? {
+    while disk.exists(&abandoned_path(&name))? {
         number += 1;
         let mut numbered = dir.file_name().unwrap_or_default().to_os_string();
         numbered.push(format!(".{number}"));
@@ -133,7 +134,7 @@ pub(crate) fn load_version(
     entropy: &dyn Entropy,
     dir: &Path,
     number: u64,
-    indexes: Indexes,
+    indexes: IndexLoading,
 ) -> Result<Version> {
     let disk = context.disk.as_ref();
     let path = dir.join(MANIFEST_NAME);
@@ -166,7 +167,7 @@ fn open_tables(
     context: &FileContext,
     generation: &Generation,
     base: &Edit,
-    indexes: Indexes,
+    indexes: IndexLoading,
 ) -> Result<Vec<Arc<Table>>> {
     let mut blobs = BTreeMap::new();
     for descriptor in &base.added_blobs {
@@ -233,7 +234,7 @@ fn create_first_generation(
 fn sync_directories(disk: &dyn Disk, dirs: &[&Path]) -> Result<()> {
     for dir in dirs {
         disk.sync_dir(dir).map_err(|source| {
-            if holdfast_env::lacks_descriptor(&source) {
+            if holdfast_env::is_out_of_descriptors(&source) {
                 // Nothing was synced yet, so this can be repeated without a restart.
                 Error::io("sync", dir, source)
             } else {

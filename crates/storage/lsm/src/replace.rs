@@ -3,7 +3,7 @@
 //! The files of a snapshot are written to a *staging* directory and verified. That directory is
 //! then renamed to become the engine's next *generation* (its directory of tables), and the file
 //! `CURRENT` is switched to it. Destroying an engine first renames its directory, which is atomic;
-//! these *remains* are deleted afterwards.
+//! its files are deleted afterwards.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,15 +13,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use holdfast_env::lock::Mutex;
-use holdfast_env::{Disk, File, OpenMode, open_patiently};
+use holdfast_env::{Disk, File, OpenMode, open_with_retries};
 
 use crate::error::{Error, Result};
 use crate::generation::{CURRENT_NAME, MANIFEST_NAME, blob_name, generation_name, table_name};
 use crate::manifest::{Edit, read_manifest, write_current};
 use crate::memtable::{Memtable, MemtableEnd};
-use crate::open::{free_name, gone_path, load_version, parent_of};
+use crate::open::{abandoned_path, free_name, load_version, parent_of};
 use crate::snapshot::SnapshotFile;
-use crate::table::{FileDescriptor, Indexes};
+use crate::table::{FileDescriptor, IndexLoading};
 use crate::tree::{Tree, TreeState};
 use crate::types::ReadPoint;
 use crate::verification::Verification;
@@ -152,7 +152,7 @@ impl Staging {
             .write_all_at(chunk, offset)
             .map_err(|e| Error::io("write", &self.dir.join(name), e))?;
         // Otherwise the sync at the end writes all of it at once, and the journal waits for that.
-        staged.file.write_out(offset, chunk.len() as u64);
+        staged.file.start_writeback(offset, chunk.len() as u64);
         Ok(())
     }
 
@@ -178,7 +178,7 @@ impl Staging {
     ///
     /// # Errors
     /// Environment errors: discard the files. That costs a whole transfer, so call this within
-    /// [`with_patience`](holdfast_env::with_patience).
+    /// [`with_descriptor_retries`](holdfast_env::with_descriptor_retries).
     pub fn verify_some(&mut self, bytes: u64) -> Result<bool> {
         let mut left = self.files.values().filter(|f| !f.verification.lock().is_known());
         let Some(staged) = left.next() else { return Ok(false) };
@@ -200,8 +200,12 @@ impl Staging {
         let damaged = self.files.values().filter(|f| f.verification.lock().is_damaged());
         let damaged: Vec<String> = damaged.map(|f| f.expected.name.clone()).collect();
         if damaged.is_empty() {
-            let verified =
-                Verified::finish(self.disk.as_ref(), &self.dir, &self.manifest, Indexes::Eager)?;
+            let verified = Verified::finish(
+                self.disk.as_ref(),
+                &self.dir,
+                &self.manifest,
+                IndexLoading::Eager,
+            )?;
             return Ok(Completed::Verified(verified));
         }
         Ok(Completed::Damaged(self, damaged))
@@ -212,7 +216,7 @@ impl Staging {
 #[derive(Debug)]
 pub struct Verified {
     dir: PathBuf,
-    indexes: Indexes,
+    indexes: IndexLoading,
 }
 
 impl Verified {
@@ -221,10 +225,10 @@ impl Verified {
         disk: &dyn Disk,
         dir: &Path,
         manifest: &[u8],
-        indexes: Indexes,
+        indexes: IndexLoading,
     ) -> Result<Self> {
         let path = dir.join(MANIFEST_NAME);
-        open_patiently(|| disk.open(&path, OpenMode::CreateNew))
+        open_with_retries(|| disk.open(&path, OpenMode::CreateNew))
             .and_then(|file| {
                 file.write_all_at(manifest, 0)?;
                 file.sync_all()
@@ -247,10 +251,14 @@ impl fmt::Debug for Staging {
 }
 
 /// See [`Engine::switch_to`](crate::Engine::switch_to).
-pub(crate) fn switch_to(tree: &Tree, staged: &Verified, gate: u64) -> Result<ReadPoint> {
+pub(crate) fn switch_to(
+    tree: &Tree,
+    staged: &Verified,
+    journal_position: u64,
+) -> Result<ReadPoint> {
     let durable = (tree.durable)();
-    if durable < gate {
-        return Err(Error::NotDurable { gate, durable });
+    if durable < journal_position {
+        return Err(Error::NotDurable { journal_position, durable });
     }
     let disk = tree.context.disk.as_ref();
     let _writer = tree.writer.lock();
@@ -276,7 +284,7 @@ pub(crate) fn switch_to(tree: &Tree, staged: &Verified, gate: u64) -> Result<Rea
     }
     let version = switched?;
     old.end();
-    Ok(install(tree, version, gate))
+    Ok(install(tree, version, journal_position))
 }
 
 /// Creates a directory for staged files. Files that were there are unlinked and never reused: they
@@ -308,16 +316,16 @@ fn move_into_place(disk: &dyn Disk, staged: &Path, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-fn install(tree: &Tree, version: Version, gate: u64) -> ReadPoint {
+fn install(tree: &Tree, version: Version, journal_position: u64) -> ReadPoint {
     let point = version.point;
     let shared = tree.context.shared.clone();
-    let active = Arc::new(Memtable::new(shared, MemtableEnd { point, gate }, None));
+    let active = Arc::new(Memtable::new(shared, MemtableEnd { point, journal_position }, None));
     tree.watermarks.replace(version.floor);
     // The caller sets the span again once it has read the state.
     tree.span.store(None);
-    let _swap = tree.swap.lock();
-    let rows = tree.context.shared.rows().new_set();
-    let state = TreeState { active, sealed: Vec::new(), version: Arc::new(version), rows };
+    let _guard = tree.state_lock.lock();
+    let row_cache_id = tree.context.shared.row_cache().new_id();
+    let state = TreeState { active, sealed: Vec::new(), version: Arc::new(version), row_cache_id };
     tree.state.store(Arc::new(state));
     tree.published.store(point);
     point
@@ -332,7 +340,7 @@ pub(crate) fn destroy(tree: &Tree) -> Result<()> {
     remove_remains(disk, &tree.dir)
 }
 
-/// See [`Engine::abandon`](crate::Engine::abandon). Returns the name for [`remove_remains`].
+/// See [`Engine::abandon`](crate::Engine::abandon). Returns the name for [`remove_abandoned`].
 pub(crate) fn abandon(tree: &Tree) -> Result<PathBuf> {
     let _writer = tree.writer.lock();
     let generation = tree.state.load().version.generation.clone();
@@ -344,8 +352,8 @@ pub(crate) fn abandon(tree: &Tree) -> Result<PathBuf> {
 
 /// Does the same as [`Engine::abandon`](crate::Engine::abandon) for the directory of an engine that
 /// is not open, or a [`staging_dir`]; there may be none. Returns the name under which
-/// [`Remains`](crate::Remains) and [`remove_remains`] find the files. No other remains ever have
-/// this name while they exist.
+/// [`GradualDeletion`](crate::GradualDeletion) and [`remove_abandoned`] find the files. No other
+/// abandoned files ever have this name while they exist.
 ///
 /// # Errors
 /// Environment errors: call again.
@@ -354,7 +362,7 @@ pub fn abandon_dir(disk: &dyn Disk, dir: &Path) -> Result<PathBuf> {
     let mut name = dir.to_path_buf();
     if disk.exists(dir).map_err(failed("look for"))? {
         name = free_name(disk, dir).map_err(failed("choose a name next to"))?;
-        match disk.rename(dir, &gone_path(&name)).map_err(failed("move")) {
+        match disk.rename(dir, &abandoned_path(&name)).map_err(failed("move")) {
             // A full disk may lack space for the new name, and needs the space of the files.
             Err(error) if error.is_no_space() => {
                 remove_busy_dir(disk, dir).map_err(failed("delete"))?;
@@ -375,7 +383,7 @@ pub fn abandon_dir(disk: &dyn Disk, dir: &Path) -> Result<PathBuf> {
 /// # Errors
 /// Environment errors: call again.
 pub fn remove_remains(disk: &dyn Disk, dir: &Path) -> Result<()> {
-    let gone = gone_path(dir);
+    let gone = abandoned_path(dir);
     let failed = |action| move |e| Error::io(action, dir, e);
     let has_remains = disk.exists(&gone).map_err(failed("look for"))?;
     if has_remains && !holdfast_env::defect!(DROPPED_DATA_KEPT) {
@@ -387,7 +395,7 @@ pub fn remove_remains(disk: &dyn Disk, dir: &Path) -> Result<()> {
 /// Whether `path` is what an [`Engine::destroy`](crate::Engine::destroy) has left of an engine; it
 /// can be deleted.
 pub fn is_remains(path: &Path) -> bool {
-    path.extension() == gone_path(Path::new("x")).extension()
+    path.extension() == abandoned_path(Path::new("x")).extension()
 }
 
 /// Returns a directory for a [`Staging`] beside the engine in `dir`; each `number` has its own.

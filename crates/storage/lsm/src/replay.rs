@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use holdfast_model::Revision;
 
-use crate::early::{FULL_WEIGHT, REDUCTION_MAX};
+use crate::early::{LEVEL0_FULL_WEIGHT, REDUCTION_MAX};
 use crate::jobs::level0_merge_bytes;
 use crate::limits::LEVELS;
 use crate::shared::Shared;
@@ -32,27 +32,27 @@ const READS_MAX: u64 = 32_000;
 /// Number of lookups on a node after which the limit is checked again.
 pub(crate) const LOOKUPS_UNCHECKED_MAX: u64 = 4_000;
 /// A Bloom filter lets about one in this many missing keys pass.
-const FALSE_POSITIVE_SHARE: u64 = 100;
+const FALSE_POSITIVE_DIVISOR: u64 = 100;
 /// A memtable is sealed only if its size is at least 1 / this of the data that a compaction of
 /// level 0 merges it with.
-const MERGED_SHARE: u64 = 64;
+const MERGED_DIVISOR: u64 = 64;
 
 /// The lookups that the replay of a memtable would make in tables.
 #[derive(Default)]
-pub(crate) struct Lookups {
+pub(crate) struct ReplayLookups {
     found: AtomicU64,
     missing: AtomicU64,
 }
 
 /// The estimated cost of the replay of an active memtable.
-struct Cost {
+struct ReplayCost {
     /// Block reads if nothing stays cached.
     reads: u64,
     /// Block reads if everything does.
     blocks: u64,
 }
 
-impl Cost {
+impl ReplayCost {
     fn of(state: &TreeState) -> Self {
         let version = &state.version;
         let data = || version.tables().filter_map(|table| table.family(Family::Data));
@@ -63,7 +63,7 @@ impl Cost {
         // A missing key costs a read if it has a tombstone, or if a filter gives a false positive.
         let reads = lookups.found.load(Ordering::Relaxed)
             + missing.min(data().map(|f| f.tombstones).sum())
-            + missing * filters / FALSE_POSITIVE_SHARE;
+            + missing * filters / FALSE_POSITIVE_DIVISOR;
         Self { reads, blocks: reads.min(data().map(|f| u64::from(f.blocks)).sum()) }
     }
 }
@@ -90,10 +90,11 @@ pub(crate) fn count_lookups(tree: &Tree, revisions: &mut dyn Iterator<Item = Opt
 /// whether it sealed any.
 pub(crate) fn limit(shared: &Shared, trees: &[&Tree]) -> bool {
     shared.unchecked_lookups.store(0, Ordering::Relaxed);
-    let mut costs: Vec<_> = trees.iter().map(|tree| (Cost::of(&tree.state.load()), tree)).collect();
+    let mut costs: Vec<_> =
+        trees.iter().map(|tree| (ReplayCost::of(&tree.state.load()), tree)).collect();
     let bytes = costs.iter().map(|(cost, tree)| cost.blocks * tree.options.block_bytes as u64);
     let stays_cached = bytes.sum::<u64>() <= shared.block_cache_bytes();
-    let reads = |cost: &Cost| if stays_cached { cost.blocks } else { cost.reads };
+    let reads = |cost: &ReplayCost| if stays_cached { cost.blocks } else { cost.reads };
     costs.sort_by_key(|(cost, _)| Reverse(reads(cost)));
     let all: u64 = costs.iter().map(|(cost, _)| reads(cost)).sum();
     // If those that cost most cannot be sealed, sealing the others would gain little.
@@ -113,11 +114,11 @@ fn seal(tree: &Tree) -> bool {
     let (state, options) = (tree.state.load(), &tree.options);
     let is_affordable = state.sealed.is_empty()
         && state.version.level(0).len() + 1 < options.level0_tables_slow
-        && state.active.bytes() >= level0_merge_bytes(&state.version, options) / MERGED_SHARE;
+        && state.active.bytes() >= level0_merge_bytes(&state.version, options) / MERGED_DIVISOR;
     if is_affordable {
         // The small table counts as a third of a table towards the threshold for compacting level
         // 0.
-        state.active.set_weight(FULL_WEIGHT.div_ceil(REDUCTION_MAX));
+        state.active.set_level0_weight(LEVEL0_FULL_WEIGHT.div_ceil(REDUCTION_MAX));
         tree.rotate();
     }
     is_affordable

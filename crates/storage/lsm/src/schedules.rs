@@ -4,8 +4,8 @@
 //! schedule, and `shuttle::replay` of that string runs it again.
 //!
 //! A `ReadPoint` identifies the state after one batch, and is *published* once readers may see it.
-//! A `MemtableEnd` is the point of a memtable's last batch with its *gate*, the position up to
-//! which the write-ahead log must be durable before a flush. A `Family` is a column family.
+//! A `MemtableEnd` is the point of a memtable's last batch with the position up to which the
+//! write-ahead log must be durable before a flush. A `Family` is a column family.
 #![allow(clippy::unwrap_used)] // a test may panic
 
 use std::ops::Bound;
@@ -90,7 +90,7 @@ fn readers_of_a_memtable_see_all_that_was_published_in_every_schedule() {
         let memtable = Arc::new(Memtable::new(shared, MemtableEnd::default(), None));
         let published = Arc::new(PublishedPoint::default());
         let write = |n| {
-            memtable.insert(&batch(n, 9), MemtableEnd { point: point(n), gate: n });
+            memtable.insert(&batch(n, 9), MemtableEnd { point: point(n), journal_position: n });
             published.store(point(n));
         };
         (1..=30).for_each(&write);
@@ -116,7 +116,8 @@ fn memory_of_a_memtable_serves_the_next_one_only_after_its_last_reader() {
         let chunks: Arc<ChunkPool> = shared.chunks().clone();
         let fill = |memtable: &Memtable, from: u64| {
             for n in from..from + 40 {
-                memtable.insert(&batch(n, 800), MemtableEnd { point: point(n), gate: n });
+                memtable
+                    .insert(&batch(n, 800), MemtableEnd { point: point(n), journal_position: n });
             }
         };
         let old = Arc::new(Memtable::new(shared.clone(), MemtableEnd::default(), None));
@@ -136,7 +137,8 @@ fn memory_of_a_memtable_serves_the_next_one_only_after_its_last_reader() {
             }
         });
         drop(old);
-        let next = Memtable::new(shared, MemtableEnd { point: point(40), gate: 40 }, None);
+        let next =
+            Memtable::new(shared, MemtableEnd { point: point(40), journal_position: 40 }, None);
         fill(&next, 101);
         reader.join().unwrap();
         drop(next);

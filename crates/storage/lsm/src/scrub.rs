@@ -65,8 +65,8 @@ impl Scrubber {
     ///
     /// # Errors
     /// [`Error::Corrupt`] if a file is damaged: the replica must be replaced. After that, and after
-    /// an error of the device, the next step begins with the next file. [`Error::Void`] if the
-    /// engine was destroyed. Other environment errors: the same file is tried again.
+    /// an error of the device, the next step begins with the next file. [`Error::Invalidated`] if
+    /// the engine was destroyed. Other environment errors: the same file is tried again.
     pub fn step(&mut self, bytes_max: u64) -> Result<Scrubbed> {
         let mut scrubbed = Scrubbed::default();
         while scrubbed.bytes < bytes_max {
@@ -104,7 +104,6 @@ impl Scrubber {
             .into_iter()
             .filter(|file| file.descriptor().number > self.done)
             .min_by_key(|file| file.descriptor().number)?;
-        // `birth` is the file's random ID, which seeds its checksums.
         let hasher = FileChecksum::new(next.descriptor().birth);
         let _generation = version.generation.clone();
         Some(FileScrub { file: next, _generation, hasher, offset: 0 })

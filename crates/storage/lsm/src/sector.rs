@@ -66,23 +66,24 @@ fn reads_back(file: &dyn File) -> io::Result<bool> {
 
 /// A file whose reads go through [`read`].
 #[derive(Debug)]
-pub(crate) struct Probed {
+pub(crate) struct SectorProbingFile {
     pub(crate) file: Arc<dyn File>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) path: PathBuf,
 }
 
-impl File for Probed {
+/// Only `read_at` probes the disk; every other call goes straight to the file.
+impl File for SectorProbingFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         read(&*self.disk, &self.path, || self.file.read_at(buffer, offset))
     }
 
-    fn read_resident(&self, buffer: &mut [u8], offset: u64) -> bool {
-        self.file.read_resident(buffer, offset)
+    fn read_from_page_cache(&self, buffer: &mut [u8], offset: u64) -> bool {
+        self.file.read_from_page_cache(buffer, offset)
     }
 
-    fn will_read(&self, offset: u64, length: u64) {
-        self.file.will_read(offset, length);
+    fn read_ahead(&self, offset: u64, length: u64) {
+        self.file.read_ahead(offset, length);
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

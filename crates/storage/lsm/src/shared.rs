@@ -11,11 +11,11 @@ use holdfast_env::{Clock, File};
 use quick_cache::Weighter;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 
-use crate::budget::{IoBudget, RewriteBudget};
+use crate::budget::{IoBudget, SplitRewriteBudget};
 use crate::error::{Error, Result};
 use crate::memtable::{ChunkPool, SkipList};
 use crate::replay::LOOKUPS_UNCHECKED_MAX;
-use crate::rows::Rows;
+use crate::rows::RowCache;
 use crate::table::Partition;
 
 /// Expected size of a cached block, bytes; only sizes the cache's tables.
@@ -26,9 +26,9 @@ const ENTRY_BYTES: u64 = 64;
 /// over the heap and could not use their memory, so that the cache would take up to twice its size.
 const BLOCK_CACHE_VALUE_BYTES_MAX: usize = 4 << 20;
 /// The cache of longer values has one in this many bytes of the block cache.
-const LARGE_VALUES_SHARE: u64 = 8;
+const LARGE_VALUES_DIVISOR: u64 = 8;
 /// One in this many bytes for filters and indexes is reserved for small tables and level 0.
-const INDEX_RESERVE_SHARE: u64 = 8;
+const INDEX_RESERVE_DIVISOR: u64 = 8;
 
 /// Options of [`Shared`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,7 +113,7 @@ impl IndexPriority {
     /// Returns the memory that all tables may hold at this priority, if `limit` is configured.
     fn bytes_max(self, limit: u64) -> u64 {
         match self {
-            Self::Ordinary => limit - limit / INDEX_RESERVE_SHARE,
+            Self::Ordinary => limit - limit / INDEX_RESERVE_DIVISOR,
             Self::Preferred => limit,
             Self::Always => u64::MAX,
         }
@@ -176,9 +176,9 @@ impl Cached {
 }
 
 #[derive(Clone)]
-struct ByBytes;
+struct ByteWeighter;
 
-impl Weighter<BlockKey, Cached> for ByBytes {
+impl Weighter<BlockKey, Cached> for ByteWeighter {
     fn weight(&self, _: &BlockKey, cached: &Cached) -> u64 {
         match cached {
             Cached::Content(content) => content.len() as u64 + ENTRY_BYTES,
@@ -190,10 +190,10 @@ impl Weighter<BlockKey, Cached> for ByBytes {
     }
 }
 
-type Numbers = BuildHasherDefault<NumberHasher>;
+type BuildNumberHasher = BuildHasherDefault<NumberHasher>;
 // The caches have locks of their own, so code that uses one counts as holding a lock.
-type BlockCache = Cache<BlockKey, Cached, ByBytes, Numbers>;
-type FileCache = Cache<u64, Arc<dyn File>, quick_cache::UnitWeighter, Numbers>;
+type BlockCache = Cache<BlockKey, Cached, ByteWeighter, BuildNumberHasher>;
+type FileCache = Cache<u64, Arc<dyn File>, quick_cache::UnitWeighter, BuildNumberHasher>;
 
 /// The shared resources: one per node, handed to every engine.
 pub struct Shared {
@@ -203,12 +203,12 @@ pub struct Shared {
     /// A list without records, for readers of memtables that have none of some family.
     no_records: Arc<SkipList>,
     budget: Option<IoBudget>,
-    pub(crate) rewrites: RewriteBudget,
+    pub(crate) split_rewrites: SplitRewriteBudget,
     blocks: BlockCache,
     /// Values that are too long for the block cache. Without it, each item of a batch and each
     /// watch that needs one would read it again.
     large_values: BlockCache,
-    rows: Rows,
+    row_cache: RowCache,
     files: FileCache,
     /// Memory of filters and indexes that are kept.
     index_bytes: AtomicU64,
@@ -235,7 +235,7 @@ pub struct SharedStats {
     /// Memory all memtables hold, bytes.
     pub memtable_bytes: u64,
     /// Memory pooled for the next memtables, bytes: at most what the current ones leave of their
-    /// budget, and only what was needed recently; see [`Shared::free_unwanted`].
+    /// budget, and only what was needed recently; see [`Shared::trim_memory_pool`].
     pub pooled_bytes: u64,
     /// Memory the block cache and the row cache hold, bytes.
     pub cache_bytes: u64,
@@ -253,7 +253,12 @@ fn large_values(bytes: u64) -> BlockCache {
     let mut options = quick_cache::OptionsBuilder::new();
     options.shards(1).estimated_items_capacity(values.max(1)).weight_capacity(bytes);
     let options = options.build().expect("both capacities are set");
-    Cache::with_options(options, ByBytes, Numbers::default(), DefaultLifecycle::default())
+    Cache::with_options(
+        options,
+        ByteWeighter,
+        BuildNumberHasher::default(),
+        DefaultLifecycle::default(),
+    )
 }
 
 impl Shared {
@@ -269,29 +274,29 @@ impl Shared {
         let blocks = Cache::with(
             blocks_expected,
             block_bytes,
-            ByBytes,
-            Numbers::default(),
+            ByteWeighter,
+            BuildNumberHasher::default(),
             DefaultLifecycle::default(),
         );
-        let large_values = large_values(options.cache_bytes / LARGE_VALUES_SHARE);
+        let large_values = large_values(options.cache_bytes / LARGE_VALUES_DIVISOR);
         let files = Cache::with(
             options.open_files_max,
             options.open_files_max as u64,
             quick_cache::UnitWeighter,
-            Numbers::default(),
+            BuildNumberHasher::default(),
             DefaultLifecycle::default(),
         );
         let memtable_bytes = Arc::new(AtomicU64::new(0));
         let chunks =
             Arc::new(ChunkPool::new(options.memtable_budget_bytes, memtable_bytes.clone()));
         Ok(Self {
-            rows: Rows::new(options.row_cache_bytes),
+            row_cache: RowCache::new(options.row_cache_bytes),
             options,
             memtable_bytes,
             no_records: Arc::new(SkipList::new(chunks.clone(), None)),
             chunks,
             budget: None,
-            rewrites: RewriteBudget::default(),
+            split_rewrites: SplitRewriteBudget::default(),
             blocks,
             large_values,
             files,
@@ -313,13 +318,14 @@ impl Shared {
         let mut shared = Self::new(options)?;
         let budget = |rate: u64| (rate > 0).then(|| IoBudget::new(rate, clock.clone()));
         shared.budget = budget(shared.options.write_bytes_per_second);
-        shared.rewrites = RewriteBudget::new(budget(shared.options.rewrite_bytes_per_second));
+        shared.split_rewrites =
+            SplitRewriteBudget::new(budget(shared.options.rewrite_bytes_per_second));
         Ok(shared)
     }
 
     /// Ends the limit [`SharedOptions::rewrite_bytes_per_second`], so that running jobs end soon.
     pub fn lift_rewrite_limit(&self) {
-        self.rewrites.lift();
+        self.split_rewrites.lift();
     }
 
     /// Lets all engines write version 3 of tables from now on, with the sums and outlines that make
@@ -347,11 +353,11 @@ impl Shared {
         self.is_disk_low.load(Ordering::Relaxed)
     }
 
-    /// Takes `bytes` from the I/O budget. A job that `can_wait` waits for them, unless `is_void`
-    /// reports that it was canceled meanwhile.
-    pub(crate) fn take_io(&self, bytes: u64, can_wait: bool, is_void: &dyn Fn() -> bool) {
+    /// Takes `bytes` from the I/O budget. A job that `can_wait` waits for them, unless
+    /// `is_invalidated` reports that it was canceled meanwhile.
+    pub(crate) fn take_io(&self, bytes: u64, can_wait: bool, is_invalidated: &dyn Fn() -> bool) {
         match &self.budget {
-            Some(budget) if can_wait => budget.wait_for(bytes, is_void),
+            Some(budget) if can_wait => budget.wait_for(bytes, is_invalidated),
             Some(budget) => budget.charge(bytes),
             None => {}
         }
@@ -362,7 +368,7 @@ impl Shared {
         SharedStats {
             memtable_bytes: self.memtable_bytes(),
             pooled_bytes: self.chunks.bytes(),
-            cache_bytes: self.blocks.weight() + self.rows.bytes(),
+            cache_bytes: self.blocks.weight() + self.row_cache.bytes(),
             index_bytes: self.index_bytes.load(Ordering::Relaxed),
             blocks_read: self.blocks_read.load(Ordering::Relaxed),
             open_files: self.files.len() as u64,
@@ -380,8 +386,8 @@ impl Shared {
         &self.chunks
     }
 
-    pub(crate) fn rows(&self) -> &Rows {
-        &self.rows
+    pub(crate) fn row_cache(&self) -> &RowCache {
+        &self.row_cache
     }
 
     pub(crate) fn no_records(&self) -> &Arc<SkipList> {

@@ -2,7 +2,7 @@
 //! another replica.
 //!
 //! The files are tables and *blob files*, which hold large values. A `FileDescriptor` is a file's
-//! entry in the manifest, and its `birth` is the random id that seeds the file's checksums.
+//! entry in the manifest.
 
 use std::fmt;
 use std::path::Path;

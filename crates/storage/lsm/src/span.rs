@@ -55,7 +55,7 @@ pub(crate) struct ForeignBytes {
 
 impl SpanFilter {
     /// Whether a state that ends at `point` covers the change to this span.
-    pub(crate) fn is_known_at(&self, point: ReadPoint) -> bool {
+    pub(crate) fn is_applied_at(&self, point: ReadPoint) -> bool {
         self.since <= point.index
     }
 
@@ -92,7 +92,7 @@ impl SpanFilter {
         // Each memtable begins where the one before it ends.
         let mut begin = version.point;
         for memtable in state.sealed.iter().rev().chain([&state.active]) {
-            add(memtable.bytes(), u64::from(!self.is_known_at(begin) && !memtable.is_empty()));
+            add(memtable.bytes(), u64::from(!self.is_applied_at(begin) && !memtable.is_empty()));
             begin = memtable.end().point;
         }
         foreign

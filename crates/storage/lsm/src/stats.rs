@@ -164,7 +164,7 @@ impl Stats {
             stats.filter_useful += useful;
             stats.deletion_bytes += deletion_bytes(table);
             stats.records += table.properties().records();
-            stats.range_tombstones += table.properties().ranges;
+            stats.range_tombstones += table.properties().range_tombstones;
             stats.garbage_records += table.properties().garbage;
         }
         stats

@@ -6,14 +6,14 @@
 //! counts as the later one. So a batch may clear an interval with ordinal 0 and fill it again with
 //! ordinal 0. A range tombstone becomes visible by its sequence number, like any other deletion.
 //!
-//! Overlapping tombstones are cut into fragments, called *pieces*: `[a, k)` at 5 and `[c, z)` at 9
-//! become `[a, c)` at 5, `[c, k)` at 9 and 5, and `[k, z)` at 9.
+//! Overlapping tombstones are cut into *fragments*: `[a, k)` at 5 and `[c, z)` at 9 become `[a, c)`
+//! at 5, `[c, k)` at 9 and 5, and `[k, z)` at 9.
 //!
 //! A *source* is a memtable or a table. A read searches them from the newest to the oldest.
 //!
 //! Invariants:
-//! * Pieces of one list have the same bounds or do not overlap: they are cut at every bound of
-//!   every tombstone. So the pieces that cover a key are found by one binary search.
+//! * Fragments of one list have the same bounds or do not overlap: they are cut at every bound of
+//!   every tombstone. So the fragments that cover a key are found by one binary search.
 //! * A tombstone that hides a record is in the same source as the record or in a newer one, never
 //!   in an older one: the bounds of a table include its range tombstones, and tables are merged by
 //!   these bounds. A read that meets a tombstone in a source need not search further down.
@@ -28,7 +28,7 @@ use bytes::Bytes;
 /// Sequence number and ordinal; the older operation has the smaller stamp.
 pub(crate) type Stamp = (u64, u32);
 
-/// A range deletion, or a piece of one.
+/// A range deletion, or a fragment of one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RangeTombstone {
     pub(crate) start: Bytes,
@@ -84,16 +84,16 @@ pub(crate) fn successor(key: &[u8]) -> Bytes {
     next.into()
 }
 
-/// Pieces sorted by their start; of equal bounds the newest first. See the module's invariants.
+/// Fragments sorted by their start; of equal bounds the newest first. See the module's invariants.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Fragments {
-    pieces: Vec<RangeTombstone>,
-    /// Whether pieces that others hide were left out.
-    is_thinned: bool,
+pub(crate) struct FragmentedTombstones {
+    fragments: Vec<RangeTombstone>,
+    /// Whether fragments that others hide were left out.
+    has_dropped_fragments: bool,
 }
 
-impl Fragments {
-    /// Cuts tombstones into pieces. Of those that cover a key, it keeps the ones at or above
+impl FragmentedTombstones {
+    /// Cuts tombstones into fragments. Of those that cover a key, it keeps the ones at or above
     /// `watermark` (the oldest readable revision), because readers may still request these changes.
     /// It also keeps the newest one below, unless there is one exactly at the watermark, which
     /// hides the same from every reader.
@@ -118,18 +118,18 @@ impl Fragments {
         cut
     }
 
-    /// Takes pieces that are already cut, as they are stored; `None` if they are not in order.
-    pub(crate) fn from_sorted(pieces: Vec<RangeTombstone>) -> Option<Self> {
-        let in_order = pieces.windows(2).all(|pair| match pair {
+    /// Takes fragments that are already cut, as they are stored; `None` if they are not in order.
+    pub(crate) fn from_sorted(fragments: Vec<RangeTombstone>) -> Option<Self> {
+        let in_order = fragments.windows(2).all(|pair| match pair {
             [a, b] if a.start == b.start => a.end == b.end && a.stamp() > b.stamp(),
             [a, b] => a.end <= b.start,
             _ => true,
         });
-        let is_sound = in_order && pieces.iter().all(|p| p.start < p.end);
-        is_sound.then_some(Self { pieces, is_thinned: false })
+        let is_sound = in_order && fragments.iter().all(|p| p.start < p.end);
+        is_sound.then_some(Self { fragments, has_dropped_fragments: false })
     }
 
-    /// Adds the pieces from `start` to `end`, or extends the last ones if they are the same.
+    /// Adds the fragments from `start` to `end`, or extends the last ones if they are the same.
     fn push_group(
         &mut self,
         start: &Bytes,
@@ -141,20 +141,20 @@ impl Fragments {
         for stamp in stamps {
             let is_hidden = kept.last().is_some_and(|newer| newer.0 <= watermark);
             if is_hidden && stamp.0 < watermark {
-                self.is_thinned = true;
+                self.has_dropped_fragments = true;
                 break;
             }
             kept.push(stamp);
         }
-        let first = self.pieces.len() - self.last_group().count();
-        let last = self.pieces.get_mut(first..).unwrap_or_default();
+        let first = self.fragments.len() - self.last_group().count();
+        let last = self.fragments.get_mut(first..).unwrap_or_default();
         let extends_last = last.first().is_some_and(|p| p.end == *start)
             && last.iter().map(RangeTombstone::stamp).eq(kept.iter().copied());
         if extends_last {
-            last.iter_mut().for_each(|piece| piece.end = end.clone());
+            last.iter_mut().for_each(|fragment| fragment.end = end.clone());
             return;
         }
-        self.pieces.extend(kept.into_iter().map(|(seq, ordinal)| RangeTombstone {
+        self.fragments.extend(kept.into_iter().map(|(seq, ordinal)| RangeTombstone {
             start: start.clone(),
             end: end.clone(),
             seq,
@@ -162,49 +162,49 @@ impl Fragments {
         }));
     }
 
-    /// Returns the last pieces with the same bounds.
+    /// Returns the last fragments with the same bounds.
     fn last_group(&self) -> impl Iterator<Item = &RangeTombstone> {
-        let start = self.pieces.last().map(|last| &last.start);
-        self.pieces.iter().rev().take_while(move |p| Some(&p.start) == start)
+        let start = self.fragments.last().map(|last| &last.start);
+        self.fragments.iter().rev().take_while(move |p| Some(&p.start) == start)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.pieces.is_empty()
+        self.fragments.is_empty()
     }
 
     /// Whether some were left out when they were cut: readers below the watermark miss them.
-    pub(crate) fn is_thinned(&self) -> bool {
-        self.is_thinned
+    pub(crate) fn has_dropped_fragments(&self) -> bool {
+        self.has_dropped_fragments
     }
 
-    pub(crate) fn pieces(&self) -> &[RangeTombstone] {
-        &self.pieces
+    pub(crate) fn fragments(&self) -> &[RangeTombstone] {
+        &self.fragments
     }
 
-    /// Keeps only the pieces for which `keeps` is true.
-    pub(crate) fn keeping(mut self, keeps: impl FnMut(&RangeTombstone) -> bool) -> Self {
-        self.pieces.retain(keeps);
+    /// Keeps only the fragments for which `keeps` is true.
+    pub(crate) fn filtered(mut self, keeps: impl FnMut(&RangeTombstone) -> bool) -> Self {
+        self.fragments.retain(keeps);
         self
     }
 
-    pub(crate) fn into_pieces(self) -> Vec<RangeTombstone> {
-        self.pieces
+    pub(crate) fn into_fragments(self) -> Vec<RangeTombstone> {
+        self.fragments
     }
 
     /// Memory held, bytes.
     pub(crate) fn bytes(&self) -> usize {
-        self.pieces.iter().map(RangeTombstone::bytes).sum()
+        self.fragments.iter().map(RangeTombstone::bytes).sum()
     }
 
     /// Returns the newest that covers `key` with a sequence number of at most `seq_max`.
     pub(crate) fn covering(&self, key: &[u8], seq_max: u64) -> Option<Stamp> {
-        let after = self.pieces.partition_point(|p| p.start.as_ref() <= key);
-        let last = self.pieces.get(after.checked_sub(1)?)?;
+        let after = self.fragments.partition_point(|p| p.start.as_ref() <= key);
+        let last = self.fragments.get(after.checked_sub(1)?)?;
         if key >= last.end.as_ref() {
             return None;
         }
-        let first = self.pieces.partition_point(|p| p.start < last.start);
-        let group = self.pieces.get(first..after)?;
+        let first = self.fragments.partition_point(|p| p.start < last.start);
+        let group = self.fragments.get(first..after)?;
         group.iter().find(|p| p.seq <= seq_max).map(RangeTombstone::stamp)
     }
 
@@ -220,21 +220,22 @@ impl Fragments {
             u64::from_be_bytes(head)
         };
         let whole = position(last).saturating_sub(position(first)).max(1);
-        let begin = self.pieces.partition_point(|p| p.end.as_ref() <= first);
-        let after = self.pieces.partition_point(|p| p.start.as_ref() <= last);
-        let touching = self.pieces.get(begin..after).unwrap_or_default();
+        let begin = self.fragments.partition_point(|p| p.end.as_ref() <= first);
+        let after = self.fragments.partition_point(|p| p.start.as_ref() <= last);
+        let touching = self.fragments.get(begin..after).unwrap_or_default();
         let mut covered = 0u64;
-        for (at, piece) in touching.iter().enumerate() {
+        for (at, fragment) in touching.iter().enumerate() {
             let is_repeated = at
                 .checked_sub(1)
                 .and_then(|i| touching.get(i))
-                .is_some_and(|b| b.start == piece.start);
-            if piece.contains(first) && piece.contains(last) {
+                .is_some_and(|b| b.start == fragment.start);
+            if fragment.contains(first) && fragment.contains(last) {
                 return 1_000;
             }
             if !is_repeated {
-                covered = covered
-                    .saturating_add(position(&piece.end).saturating_sub(position(&piece.start)));
+                covered = covered.saturating_add(
+                    position(&fragment.end).saturating_sub(position(&fragment.start)),
+                );
             }
         }
         let milli = u128::from(covered.min(whole)) * 1_000 / u128::from(whole);
@@ -257,22 +258,25 @@ mod tests {
         RangeTombstone { start, end, seq, ordinal: 0 }
     }
 
-    fn shown(fragments: &Fragments) -> String {
+    fn shown(fragments: &FragmentedTombstones) -> String {
         let one = |p: &RangeTombstone| {
             let text = |key: &Bytes| String::from_utf8_lossy(key).into_owned();
             format!("{}-{}@{}", text(&p.start), text(&p.end), p.seq)
         };
-        fragments.pieces().iter().map(one).collect::<Vec<_>>().join(" ")
+        fragments.fragments().iter().map(one).collect::<Vec<_>>().join(" ")
     }
 
     #[test]
     fn overlapping_tombstones_are_cut_at_every_bound_and_joined_where_nothing_differs() {
         let raw = || vec![tombstone("b", "f", 5), tombstone("d", "h", 9), tombstone("h", "k", 9)];
-        assert_eq!(shown(&Fragments::of(raw(), 0)), "b-d@5 d-f@9 d-f@5 f-k@9");
-        assert_eq!(shown(&Fragments::of(raw(), 9)), "b-d@5 d-k@9");
-        assert_eq!(shown(&Fragments::of(raw(), 5)), "b-d@5 d-f@9 d-f@5 f-k@9");
-        assert!(Fragments::of(raw(), 9).is_thinned() && !Fragments::of(raw(), 5).is_thinned());
-        assert!(Fragments::of(Vec::new(), 0).is_empty());
+        assert_eq!(shown(&FragmentedTombstones::of(raw(), 0)), "b-d@5 d-f@9 d-f@5 f-k@9");
+        assert_eq!(shown(&FragmentedTombstones::of(raw(), 9)), "b-d@5 d-k@9");
+        assert_eq!(shown(&FragmentedTombstones::of(raw(), 5)), "b-d@5 d-f@9 d-f@5 f-k@9");
+        assert!(
+            FragmentedTombstones::of(raw(), 9).has_dropped_fragments()
+                && !FragmentedTombstones::of(raw(), 5).has_dropped_fragments()
+        );
+        assert!(FragmentedTombstones::of(Vec::new(), 0).is_empty());
     }
 
     #[test]
@@ -291,8 +295,8 @@ mod tests {
                 .filter(|(start, end, _)| start < end)
                 .map(|(start, end, seq)| tombstone(&start, &end, seq))
                 .collect();
-            let fragments = Fragments::of(raw.clone(), 0);
-            let stored = Fragments::from_sorted(fragments.pieces().to_vec());
+            let fragments = FragmentedTombstones::of(raw.clone(), 0);
+            let stored = FragmentedTombstones::from_sorted(fragments.fragments().to_vec());
             assert_eq!(stored.as_ref(), Some(&fragments), "seed {seed}");
             for (n, seq_max) in (0..12).flat_map(|n| (0..10).map(move |seq| (n, seq))) {
                 let key = key(n);
@@ -307,7 +311,7 @@ mod tests {
     #[test]
     fn share_covered_is_about_that_of_the_keys() {
         let raw = vec![tombstone("key-2", "key-4", 5), tombstone("key-3", "key-5", 9)];
-        let fragments = Fragments::of(raw, 0);
+        let fragments = FragmentedTombstones::of(raw, 0);
         let share =
             |first: &str, last: &str| fragments.share_milli(first.as_bytes(), last.as_bytes());
         assert_eq!(share("key-3", "key-3"), 1_000);
@@ -315,12 +319,12 @@ mod tests {
         assert_eq!(share("key-6", "key-7"), 0);
         assert!((280..320).contains(&share("key-0", "key-:")), "{}", share("key-0", "key-:"));
         assert!((450..550).contains(&share("key-4", "key-6")));
-        assert_eq!(Fragments::default().share_milli(b"a", b"a"), 0);
+        assert_eq!(FragmentedTombstones::default().share_milli(b"a", b"a"), 0);
     }
 
     #[test]
     fn record_of_the_same_stamp_is_later_than_the_tombstone() {
-        let fragments = Fragments::of(vec![tombstone("a", "c", 7)], 0);
+        let fragments = FragmentedTombstones::of(vec![tombstone("a", "c", 7)], 0);
         assert!(fragments.hides(b"b", (6, 9), 7) && !fragments.hides(b"b", (6, 9), 6));
         assert!(!fragments.hides(b"b", (7, 0), 7));
         assert!(!fragments.hides(b"c", (1, 0), 7));
@@ -328,7 +332,7 @@ mod tests {
 
     #[test]
     fn pieces_that_overlap_or_are_out_of_order_are_refused() {
-        let refused = |pieces| Fragments::from_sorted(pieces).is_none();
+        let refused = |fragments| FragmentedTombstones::from_sorted(fragments).is_none();
         assert!(refused(vec![tombstone("a", "c", 1), tombstone("b", "d", 2)]));
         assert!(refused(vec![tombstone("a", "c", 1), tombstone("a", "c", 2)]));
         assert!(refused(vec![tombstone("c", "c", 1)]));

@@ -3,11 +3,11 @@
 //!
 //! The state is the *active* memtable, the *sealed* (immutable) ones, and a *version*: the set of
 //! tables. Readers load it through one pointer, and every change replaces that pointer. A write
-//! becomes visible when its *read point* (revision and log index) is *published*. Its *gate* is the
-//! position up to which the journal, the write-ahead log, must be durable before it is flushed.
+//! becomes visible when its *read point* (revision and log index) is *published*. It is flushed
+//! only once the journal, the write-ahead log, is durable up to it.
 //!
 //! A *family* is a column family. `Family::Data` has the client keys, whose sequence numbers are
-//! their revisions. `Fragments` is a sorted set of range tombstones.
+//! their revisions.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,18 +19,18 @@ use holdfast_env::sync::Mutex;
 use crate::early::UnreadBytes;
 use crate::error::{Error, Result};
 use crate::generation::{Generation, MANIFEST_NAME};
-use crate::held::Holds;
+use crate::held::HeldStates;
 use crate::manifest::{Edit, ManifestLog};
 use crate::memtable::{Memtable, MemtableEnd};
 use crate::options::EngineOptions;
 use crate::point::PublishedPoint;
 use crate::read::{Direction, KeyRange, MemorySource, Source};
-use crate::rows::{self, RowSet};
+use crate::rows::{self, RowCacheId};
 use crate::span::SpanFilter;
 use crate::stats::Counters;
 use crate::swap::ArcSwap;
 use crate::table::{FileContext, SeqRange, Table};
-use crate::tombstone::{Fragments, RangeTombstone};
+use crate::tombstone::{FragmentedTombstones, RangeTombstone};
 use crate::types::{Batch, Family, ReadPoint};
 use crate::version::Version;
 use crate::watermark::Watermarks;
@@ -49,7 +49,7 @@ pub(crate) struct Tree {
     pub(crate) published: PublishedPoint,
     pub(crate) state: ArcSwap<TreeState>,
     /// Serialises replacement of `state`; held for memory operations only, never across I/O.
-    pub(crate) swap: Mutex<()>,
+    pub(crate) state_lock: Mutex<()>,
     /// Serialises writers; a second writer is a mistake of the caller, but a harmless one.
     pub(crate) writer: Mutex<()>,
     /// The oldest revision that must stay readable, as set by recent log entries.
@@ -62,7 +62,7 @@ pub(crate) struct Tree {
     pub(crate) unread: UnreadBytes,
     /// Long-lived read snapshots that still pin memtables. They can switch to the tables once those
     /// memtables are flushed.
-    pub(crate) holds: Holds,
+    pub(crate) holds: HeldStates,
 }
 
 /// Everything a reader needs, replaced as a whole.
@@ -73,7 +73,7 @@ pub(crate) struct TreeState {
     pub(crate) version: Arc<Version>,
     /// The id under which the node's row cache (its cache of single records) holds the records of
     /// this state.
-    pub(crate) rows: RowSet,
+    pub(crate) row_cache_id: RowCacheId,
 }
 
 impl TreeState {
@@ -133,19 +133,29 @@ impl TreeState {
     }
 
     /// Returns the range tombstones that apply to a reader of `range` at `seq_max`.
-    pub(crate) fn ranges(&self, family: Family, range: &KeyRange, seq_max: u64) -> Fragments {
+    pub(crate) fn range_tombstones(
+        &self,
+        family: Family,
+        range: &KeyRange,
+        seq_max: u64,
+    ) -> FragmentedTombstones {
         let mut found: Vec<_> =
-            self.memtables().flat_map(|m| m.visible_ranges(family, seq_max)).collect();
+            self.memtables().flat_map(|m| m.visible_range_tombstones(family, seq_max)).collect();
         // As for records: a table holds nothing unpublished.
         let seq_max = if family.keeps_versions() { seq_max } else { u64::MAX };
         found.extend(self.version.range_tombstones(family).filter(|t| t.seq <= seq_max).cloned());
         found.retain(|t| t.touches(range.lower.as_deref(), range.upper.as_deref()));
-        if found.is_empty() { Fragments::default() } else { Fragments::of(found, u64::MAX) }
+        if found.is_empty() {
+            FragmentedTombstones::default()
+        } else {
+            FragmentedTombstones::of(found, u64::MAX)
+        }
     }
 
     /// Returns the range tombstones of the data family with these revisions.
-    pub(crate) fn changed_ranges(&self, seqs: SeqRange) -> Vec<RangeTombstone> {
-        let logged = |m: &Arc<Memtable>| m.logged_ranges(Family::Data, seqs.min, seqs.max);
+    pub(crate) fn range_tombstones_in(&self, seqs: SeqRange) -> Vec<RangeTombstone> {
+        let logged =
+            |m: &Arc<Memtable>| m.range_tombstones_between(Family::Data, seqs.min, seqs.max);
         let mut found: Vec<_> = self.memtables().flat_map(logged).collect();
         let tables = self.version.range_tombstones(Family::Data);
         found.extend(tables.filter(|t| seqs.overlaps(t.seq, t.seq)).cloned());
@@ -156,7 +166,8 @@ impl TreeState {
     /// own order.
     pub(crate) fn change_sources(&self, seqs: SeqRange) -> Result<Vec<Source>> {
         let logged = |m: &Arc<Memtable>| m.logged(Family::Data, seqs.min, seqs.max);
-        let mut sources: Vec<_> = self.memtables().map(|m| Source::Logged(logged(m))).collect();
+        let mut sources: Vec<_> =
+            self.memtables().map(|m| Source::InsertionCursor(logged(m))).collect();
         self.version.sources_once(Family::Data, seqs, &mut sources)?;
         Ok(sources)
     }
@@ -174,7 +185,12 @@ pub(crate) struct PendingEdit {
 }
 
 impl Tree {
-    pub(crate) fn write(&self, batch: &Batch, point: ReadPoint, gate: u64) -> Result<()> {
+    pub(crate) fn write(
+        &self,
+        batch: &Batch,
+        point: ReadPoint,
+        journal_position: u64,
+    ) -> Result<()> {
         let _writer = self.writer.lock();
         if self.context.is_destroyed() {
             return Err(Error::Void);
@@ -186,21 +202,21 @@ impl Tree {
         );
         assert!(rows::is_covered(batch, point.revision), "a read point covers its batch");
         let state = self.state.load();
-        state.active.insert(batch, MemtableEnd { point, gate });
+        state.active.insert(batch, MemtableEnd { point, journal_position });
         let span = self.span.load();
         let owns = |key: &[u8]| span.as_ref().is_none_or(|span| (span.owns)(Family::Data, key));
-        if span.as_ref().is_some_and(|span| !span.is_known_at(before)) {
+        if span.as_ref().is_some_and(|span| !span.is_applied_at(before)) {
             state.active.note_batch(batch, &owns);
         }
         if rows::can_follow(batch, before.revision) {
             // A foreign key may be dropped from the tables at any time, and its row would stay.
-            self.context.shared.rows().write(state.rows, batch, owns);
+            self.context.shared.row_cache().write(state.row_cache_id, batch, owns);
         } else {
             self.invalidate_rows();
         }
         self.published.store(point);
         let bytes = state.active.bytes();
-        if bytes >= self.options.memtable_bytes || state.active.is_full_of_ranges() {
+        if bytes >= self.options.memtable_bytes || state.active.is_full_of_range_tombstones() {
             self.rotate();
         } else {
             self.seal_early(&state, bytes);
@@ -210,17 +226,17 @@ impl Tree {
 
     /// Hides all cached rows from the readers that follow. The caller holds `writer`.
     pub(crate) fn invalidate_rows(&self) {
-        let _swap = self.swap.lock();
+        let _guard = self.state_lock.lock();
         let state = self.state.load();
         let TreeState { active, sealed, version, .. } = &**state;
         let (active, sealed, version) = (active.clone(), sealed.clone(), version.clone());
-        let rows = self.context.shared.rows().new_set();
-        self.state.store(Arc::new(TreeState { active, sealed, version, rows }));
+        let row_cache_id = self.context.shared.row_cache().new_id();
+        self.state.store(Arc::new(TreeState { active, sealed, version, row_cache_id }));
     }
 
     /// Seals the active memtable and begins another. The caller holds `writer`.
     pub(crate) fn rotate(&self) {
-        let _swap = self.swap.lock();
+        let _guard = self.state_lock.lock();
         let state = self.state.load();
         let end = state.active.end();
         // A batch may have moved the point without writing anything; the tables should follow
@@ -234,13 +250,18 @@ impl Tree {
         let mut sealed = vec![state.active.clone()];
         sealed.extend(state.sealed.iter().cloned());
         let version = state.version.clone();
-        self.state.store(Arc::new(TreeState { active, sealed, version, rows: state.rows }));
+        self.state.store(Arc::new(TreeState {
+            active,
+            sealed,
+            version,
+            row_cache_id: state.row_cache_id,
+        }));
     }
 
     /// Makes `pending` durable and visible.
     ///
     /// # Errors
-    /// [`Error::Void`] if its generation has ended; environment errors.
+    /// [`Error::Invalidated`] if its generation has ended; environment errors.
     pub(crate) fn commit(&self, generation: &Generation, pending: PendingEdit) -> Result<()> {
         let mut manifest = generation.manifest.lock();
         // `defect!` is true only if a test enables this seeded bug: the job of a replaced tree
@@ -262,7 +283,10 @@ impl Tree {
         if let Some(flushed) = &pending.flushed {
             let is_next = state.sealed.last().is_some_and(|oldest| Arc::ptr_eq(oldest, flushed));
             assert!(is_next, "memtables are flushed in the order in which they were sealed");
-            pending.added.iter().for_each(|(_, table)| table.set_weight(flushed.weight()));
+            pending
+                .added
+                .iter()
+                .for_each(|(_, table)| table.set_level0_weight(flushed.level0_weight()));
         }
         let mut edit = Edit {
             is_base: false,
@@ -301,7 +325,7 @@ impl Tree {
     }
 
     fn install(&self, version: Arc<Version>, flushed: Option<&Arc<Memtable>>) {
-        let _swap = self.swap.lock();
+        let _guard = self.state_lock.lock();
         let state = self.state.load();
         let mut sealed = state.sealed.clone();
         if let Some(flushed) = flushed {
@@ -309,7 +333,12 @@ impl Tree {
             self.holds.flushed(flushed, &version);
         }
         let active = state.active.clone();
-        self.state.store(Arc::new(TreeState { active, sealed, version, rows: state.rows }));
+        self.state.store(Arc::new(TreeState {
+            active,
+            sealed,
+            version,
+            row_cache_id: state.row_cache_id,
+        }));
     }
 
     /// Replaces a manifest that has grown. If there is no space, the long one stays in use.
@@ -340,7 +369,7 @@ impl Tree {
     /// Returns the span that tables ending at `point` may be written with.
     pub(crate) fn span_for(&self, point: ReadPoint) -> Option<Arc<SpanFilter>> {
         let mut spans = std::iter::successors(self.span.load_full(), |span| span.earlier.clone());
-        spans.find(|span| span.is_known_at(point))
+        spans.find(|span| span.is_applied_at(point))
     }
 }
 

@@ -136,7 +136,7 @@ pub(crate) struct Operation {
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     operations: Vec<Operation>,
-    ranges: Vec<(Family, RangeTombstone)>,
+    range_tombstones: Vec<(Family, RangeTombstone)>,
     bytes: usize,
 }
 
@@ -208,13 +208,13 @@ impl Batch {
         assert!(is_short, "an engine key is at most 16 KiB");
         if start < end {
             self.bytes += start.len() + end.len();
-            self.ranges.push((family, RangeTombstone { start, end, seq, ordinal }));
+            self.range_tombstones.push((family, RangeTombstone { start, end, seq, ordinal }));
         }
     }
 
     /// Number of operations.
     pub fn len(&self) -> usize {
-        self.operations.len() + self.ranges.len()
+        self.operations.len() + self.range_tombstones.len()
     }
 
     /// Whether the batch changes nothing.
@@ -228,7 +228,7 @@ impl Batch {
     }
 
     pub(crate) fn range_tombstones(&self) -> &[(Family, RangeTombstone)] {
-        &self.ranges
+        &self.range_tombstones
     }
 
     pub(crate) fn operations(&self) -> &[Operation] {

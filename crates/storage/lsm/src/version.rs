@@ -110,7 +110,8 @@ impl Version {
         let sorted = levels.iter().enumerate().skip(1).filter(|(_, level)| !level.is_empty());
         let sorted = sorted.map(|(number, level)| (number, LevelMap::new(level))).collect();
         let tables = levels.iter().flat_map(|level| level.iter());
-        let with_range_tombstones = tables.filter(|t| t.properties().ranges > 0).cloned().collect();
+        let with_range_tombstones =
+            tables.filter(|t| t.properties().range_tombstones > 0).cloned().collect();
         Self {
             generation,
             number,
@@ -201,7 +202,7 @@ impl Version {
         seq_max: u64,
         mode: ReadMode,
     ) -> Result<Lookup> {
-        for table in self.levels[0].iter().filter(|t| t.may_know(family, key)) {
+        for table in self.levels[0].iter().filter(|t| t.may_have_record_or_tombstone(family, key)) {
             let position = table.locate_key(family, key, hash);
             match get_unhidden(position, family, key, hash, seq_max, mode)? {
                 Lookup::Absent => {}
@@ -226,11 +227,11 @@ impl Version {
         self.with_range_tombstones
             .iter()
             .filter_map(move |t| t.tombstones(family))
-            .flat_map(|f| f.pieces())
+            .flat_map(|f| f.fragments())
     }
 
     /// Whether any table has a range tombstone over data.
-    pub(crate) fn hides_data_ranges(&self) -> bool {
+    pub(crate) fn has_data_range_tombstones(&self) -> bool {
         self.range_tombstones(Family::Data).next().is_some()
     }
 
@@ -385,8 +386,8 @@ fn get_unhidden(
     seq_max: u64,
     mode: ReadMode,
 ) -> Result<Lookup> {
-    let ranges = position.table().tombstones(family);
-    let Some(hidden_at) = ranges.and_then(|t| t.covering(key, seq_max)) else {
+    let range_tombstones = position.table().tombstones(family);
+    let Some(hidden_at) = range_tombstones.and_then(|t| t.covering(key, seq_max)) else {
         return position.get(key, hash, seq_max, mode);
     };
     // Everything further down is older than the tombstone.

@@ -30,7 +30,7 @@ impl StateView {
     pub(crate) fn new(tree: &Tree) -> Self {
         // The lock keeps the state from being replaced. Otherwise the point could cover a memtable
         // that the state lacks, or precede its tables.
-        let _swap = tree.swap.lock();
+        let _guard = tree.state_lock.lock();
         Self { state: tree.state.load_full(), point: tree.published.load() }
     }
 

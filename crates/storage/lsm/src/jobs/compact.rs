@@ -10,29 +10,29 @@
 //! fails if a Raft snapshot has replaced that meanwhile. An *edit* atomically adds and removes
 //! tables. Its `floor` is the watermark with which its tables were written, or 0 if no version was
 //! dropped. *Blobs* are large values in separate files, which are copied only if their file is
-//! being collected. `ranges` are range tombstones, which delete key intervals.
+//! being collected.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::error::Result;
+use crate::file_writer::Throttle;
 use crate::jobs::output::Output;
 use crate::jobs::pick::{Input, Plan};
-use crate::jobs::retain::Retain;
+use crate::jobs::retain::RetentionFilter;
 use crate::jobs::subcompaction::{KeyInterval, PartResult};
 use crate::jobs::{CompactWork, disk_space};
 use crate::read::{Direction, KeyRange, Merge, Source};
-use crate::sink::Throttle;
 use crate::stats::Counters;
-use crate::table::{LevelSource, Stored, Table, TableSource, WrittenWith};
-use crate::tombstone::Fragments;
+use crate::table::{LevelSource, StoredValue, Table, TableSource, WriteSettings};
+use crate::tombstone::FragmentedTombstones;
 use crate::tree::{PendingEdit, Tree};
 use crate::types::Family;
 
 /// Runs one part of a compaction; the last part commits the whole compaction.
 pub(crate) fn run(tree: &Tree, work: &CompactWork) -> Result<()> {
-    let outcome = if work.compaction.plan.is_move {
+    let outcome = if work.compaction.plan.is_trivial_move {
         move_down(tree, work)
     } else {
         rewrite(tree, work).and_then(|result| match work.compaction.add(result) {
@@ -80,18 +80,18 @@ fn rewrite(tree: &Tree, work: &CompactWork) -> Result<PartResult> {
     let inherited = plan.tables().map(|t| t.properties().span_epoch).min().unwrap_or(0);
     let span_epoch = plan.span.as_ref().map_or(0, |span| span.epoch).max(inherited);
     // `can_wait`: unlike a flush, a compaction obeys the I/O rate limit.
-    let written = WrittenWith { floor: plan.watermark, span_epoch, can_wait: true };
-    let mut output = Output::new(tree, &work.generation, plan.output_level, table_bytes, written);
+    let settings = WriteSettings { floor: plan.watermark, span_epoch, can_wait: true };
+    let mut output = Output::new(tree, &work.generation, plan.output_level, table_bytes, settings);
     output.keep_blobs(plan.tables().flat_map(|t| t.blobs()));
     output.reserve_space(
         work.compaction.reserved_bytes(|| disk_space::reserved_bytes(tree, plan.bytes())),
     );
     // A compaction that only drops foreign keys has a lower rate limit.
-    if plan.is_for_span {
-        output.slow_down(work.compaction.start);
+    if plan.is_split_rewrite {
+        output.throttle_as_split_rewrite(work.compaction.start);
     }
     // Table format 3 also stores key counts and a list of the newest keys.
-    if plan.summarizes {
+    if plan.writes_summaries {
         output.summarize(plan.below.clone());
     }
     let dropped = merge(plan, work.compaction.part(work.part), &mut output)?;
@@ -114,8 +114,8 @@ fn commit(tree: &Tree, work: &CompactWork, mut results: Vec<PartResult>) -> Resu
     // The new files are kept only if the edit was committed, or may have been.
     results.iter_mut().for_each(|result| result.produced.files.keep_after(&outcome));
     outcome?;
-    if plan.is_for_span {
-        tree.context.deletion_queue.note_rewrite();
+    if plan.is_split_rewrite {
+        tree.context.deletion_queue.note_split_rewrite();
     }
     let counters = &tree.counters;
     Counters::add(&counters.compactions, 1);
@@ -132,19 +132,19 @@ fn merge(plan: &Plan, part: &KeyInterval, output: &mut Output<'_>) -> Result<u64
     // Tables that were written with this span hold no foreign keys.
     let is_foreign = |epoch| plan.tables().any(|t| t.properties().span_epoch < epoch);
     let span = plan.span.clone().filter(|span| is_foreign(span.epoch));
-    let mut retain = Retain::new(plan.watermark, span);
+    let mut retention = RetentionFilter::new(plan.watermark, span);
     let mut dropped = 0;
     for family in Family::ALL {
         let Some(range) = part.range(family) else { continue };
-        let ranges = ranges(plan, family, &range, retain.watermark(family));
-        retain.set_range_tombstones(&ranges);
-        // `is_thinned`: range tombstones below the watermark were left out because newer ones cover
-        // them. That also counts as dropped history.
-        dropped += u64::from(family.keeps_versions() && ranges.is_thinned());
-        let (ranges, obsolete) = drop_obsolete_ranges(plan, family, ranges);
+        let range_tombstones = range_tombstones(plan, family, &range, retention.watermark(family));
+        retention.set_range_tombstones(&range_tombstones);
+        // Range tombstones below the watermark are left out if newer ones cover them. That also
+        // counts as dropped history.
+        dropped += u64::from(family.keeps_versions() && range_tombstones.has_dropped_fragments());
+        let (range_tombstones, obsolete) = drop_obsolete_tombstones(plan, family, range_tombstones);
         dropped += obsolete;
-        output.begin_family(family, ranges);
-        dropped += merge_family(plan, family, &range, &mut retain, output)?;
+        output.begin_family(family, range_tombstones);
+        dropped += merge_family(plan, family, &range, &mut retention, output)?;
         output.end_family()?;
     }
     Ok(dropped)
@@ -154,7 +154,7 @@ fn merge_family(
     plan: &Plan,
     family: Family,
     range: &KeyRange,
-    retain: &mut Retain,
+    retention: &mut RetentionFilter,
     output: &mut Output<'_>,
 ) -> Result<u64> {
     let mut dropped = 0;
@@ -171,12 +171,12 @@ fn merge_family(
         }
         let older_below = || plan.below.has_below(plan.output_level, family, key);
         let stamp = (seq, head.ordinal());
-        let is_kept = retain.keeps(family, key, stamp, value.is_tombstone(), older_below);
+        let is_kept = retention.keeps(family, key, stamp, value.is_tombstone(), older_below);
         if is_kept {
             let relocated = read_relocated_blob(plan, head, value)?;
-            let value = relocated.as_deref().map_or(value, Stored::Inline);
+            let value = relocated.as_deref().map_or(value, StoredValue::Inline);
             let outlined = match (value, head.table()) {
-                (Stored::Blob(_), Some(table))
+                (StoredValue::Blob(_), Some(table))
                     if family == Family::Data && output.wants_head(key) =>
                 {
                     table.head_of_blob()?
@@ -185,13 +185,13 @@ fn merge_family(
             };
             output.add(family, key, stamp, value, outlined.as_deref())?;
             if head.is_warm(family) {
-                output.keep_warm();
+                output.cache_current_block();
             }
         } else {
             dropped += u64::from(family.keeps_versions());
         }
         if family == Family::Data {
-            output.inherit(key, is_kept, head.existed());
+            output.inherit_existed(key, is_kept, head.existed());
         }
         merge.advance()?;
     }
@@ -199,30 +199,46 @@ fn merge_family(
 }
 
 /// Returns the range tombstones of the plan's tables in `range`, fragmented again.
-fn ranges(plan: &Plan, family: Family, range: &KeyRange, watermark: u64) -> Fragments {
+fn range_tombstones(
+    plan: &Plan,
+    family: Family,
+    range: &KeyRange,
+    watermark: u64,
+) -> FragmentedTombstones {
     let lower = range.lower.as_ref();
     let upper = range.upper.as_ref();
-    let pieces = plan.tables().filter_map(|t| t.tombstones(family)).flat_map(Fragments::pieces);
-    let within = pieces.filter_map(|piece| piece.within(lower, upper));
-    Fragments::of(within.collect(), watermark)
+    let fragments = plan
+        .tables()
+        .filter_map(|t| t.tombstones(family))
+        .flat_map(FragmentedTombstones::fragments);
+    let within = fragments.filter_map(|fragment| fragment.within(lower, upper));
+    FragmentedTombstones::of(within.collect(), watermark)
 }
 
 /// Drops range tombstones that no longer hide anything, and counts those of the data.
-fn drop_obsolete_ranges(plan: &Plan, family: Family, ranges: Fragments) -> (Fragments, u64) {
-    let before = ranges.pieces().len();
-    let kept = ranges.keeping(|piece| {
-        let is_droppable = !family.keeps_versions() || piece.seq < plan.watermark;
+fn drop_obsolete_tombstones(
+    plan: &Plan,
+    family: Family,
+    range_tombstones: FragmentedTombstones,
+) -> (FragmentedTombstones, u64) {
+    let before = range_tombstones.fragments().len();
+    let kept = range_tombstones.filtered(|fragment| {
+        let is_droppable = !family.keeps_versions() || fragment.seq < plan.watermark;
         !is_droppable
-            || plan.below.has_any_below(plan.output_level, family, &piece.start, &piece.end)
+            || plan.below.has_any_below(plan.output_level, family, &fragment.start, &fragment.end)
     });
-    let obsolete = if family.keeps_versions() { before - kept.pieces().len() } else { 0 };
+    let obsolete = if family.keeps_versions() { before - kept.fragments().len() } else { 0 };
     (kept, obsolete as u64)
 }
 
 /// Returns the value of a record if its blob file is being collected; `None` if it can stay there.
-fn read_relocated_blob(plan: &Plan, source: &Source, value: Stored<'_>) -> Result<Option<Bytes>> {
+fn read_relocated_blob(
+    plan: &Plan,
+    source: &Source,
+    value: StoredValue<'_>,
+) -> Result<Option<Bytes>> {
     match value {
-        Stored::Blob(reference) if plan.collected_blobs.contains(&reference.file) => {
+        StoredValue::Blob(reference) if plan.collected_blobs.contains(&reference.file) => {
             holdfast_env::sometimes!(BLOB_FILE_COLLECTED);
             source.value_bytes()
         }

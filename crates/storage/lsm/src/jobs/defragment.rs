@@ -7,8 +7,8 @@
 //!
 //! The engine has no timers. Workers *poll* it for jobs a few times a second, so delays are counted
 //! in polls. A `Version` is the set of tables at one moment, and a `Generation` is their directory,
-//! which becomes *void* when a Raft snapshot replaces it. *Blob files* hold large values. A `Tree`
-//! is one LSM tree. A job *stalls* if it fails or lacks disk space.
+//! which a Raft snapshot may replace. *Blob files* hold large values. A `Tree` is one LSM tree. A
+//! job *stalls* if it fails or lacks disk space.
 
 use std::sync::{Arc, OnceLock};
 
@@ -70,7 +70,7 @@ impl Defragmentation {
         let generation = tree.state.load().version.generation.clone();
         let mut scheduler = generation.scheduler.lock();
         // Discards the scheduler's cached "nothing to compact" result.
-        scheduler.idle_at = None;
+        scheduler.no_compaction_at = None;
         let goal = scheduler.defragmenting.get_or_insert_default();
         goal.watermark = tree.newest_watermark();
         goal.index = tree.published.load().index;
@@ -85,7 +85,9 @@ impl Defragmentation {
         match self.outcome.get() {
             Some(Ok(files)) if self.deletion_queue.has_deleted(*files) => DefragmentState::Done,
             Some(Err(failure)) => failure.clone(),
-            _ if self.generation.is_void() => DefragmentState::Failed(Error::Void.to_string()),
+            _ if self.generation.is_invalidated() => {
+                DefragmentState::Failed(Error::Void.to_string())
+            }
             _ => DefragmentState::Running,
         }
     }

@@ -21,10 +21,10 @@
 
 use std::sync::Arc;
 
+use crate::file_writer::{RESERVE_BYTES, WRITE_BYTES};
 use crate::generation::Generation;
 use crate::jobs::pick::Plan;
 use crate::shared::Shared;
-use crate::sink::{RESERVE_BYTES, WRITE_BYTES};
 use crate::tree::Tree;
 
 /// A compaction of fewer parts needs little space, and is tried at any time: it may free some.
@@ -77,7 +77,7 @@ pub(crate) fn note_failure(tree: &Tree, generation: &Generation, plan: &Plan) {
     // It was started because its estimated output would fit, and that estimate was too low. Until
     // the watermark advances, the whole input of a compaction has to fit.
     if plan.fits_by_estimate {
-        scheduler.misjudged_at = Some(plan.watermark);
+        scheduler.underestimated_at = Some(plan.watermark);
     }
 }
 
@@ -93,7 +93,7 @@ pub(crate) fn poll(tree: &Tree, generation: &Generation) {
     }
     scheduler.space_limit = next;
     // Discards the scheduler's cached "nothing to do" results, which depend on the free space.
-    (scheduler.idle_at, scheduler.free_at) = (None, None);
+    (scheduler.no_compaction_at, scheduler.no_useful_flush_at) = (None, None);
 }
 
 /// Returns the largest input with which a compaction is certain to fit, bytes.

@@ -21,6 +21,7 @@ use bytes::Bytes;
 
 use crate::early::is_behind;
 use crate::error::Result;
+use crate::file_writer::Throttle;
 use crate::generation::{Generation, SchedulerState};
 use crate::jobs::compact::sources;
 use crate::jobs::level0_merge_bytes;
@@ -28,7 +29,6 @@ use crate::jobs::pick::Input;
 use crate::limits::LEVELS;
 use crate::options::EngineOptions;
 use crate::read::{Direction, KeyRange, Merge};
-use crate::sink::Throttle;
 use crate::table::{FamilyProperties, Gap, Gaps, Table, TableSource};
 use crate::tombstone::successor;
 use crate::tree::{Tree, TreeState};
@@ -37,16 +37,16 @@ use crate::version::Version;
 
 /// Stepping over a tombstone costs about as much as loading this many bytes of a block.
 const STEP_BYTES: usize = 128;
-/// A probe begins after `keys_min / PROBE_SHARE` consecutive tombstones, where `keys_min` is the
+/// A probe begins after `keys_min / PROBE_DIVISOR` consecutive tombstones, where `keys_min` is the
 /// length of the shortest gap that is worth recording.
-const PROBE_SHARE: u64 = 8;
+const PROBE_DIVISOR: u64 = 8;
 /// Maximum number of consecutive tombstones between two probes.
 const PROBE_DISTANCE_MAX: u64 = 256;
 /// A family of a table is searched if it has more than this many times `keys_min` tombstones.
 const SEARCHED_GAPS_MIN: u64 = 8;
 /// Fewer tombstones are enough if they are one in this many of the family's records, because they
 /// may extend the gaps of older tables.
-const SEARCHED_SHARE: u64 = 4;
+const SEARCHED_DIVISOR: u64 = 4;
 
 /// The scheduling state of the searches in one tree.
 #[derive(Default)]
@@ -120,8 +120,8 @@ fn families_to_search<'a>(
 ) -> impl Iterator<Item = &'a FamilyProperties> {
     let keys_min = gap_keys_min(options);
     table.properties().families.iter().filter(move |f| {
-        let enough = (keys_min * SEARCHED_GAPS_MIN).min(f.records / SEARCHED_SHARE);
-        f.tombstones > enough.max(keys_min / PROBE_SHARE)
+        let enough = (keys_min * SEARCHED_GAPS_MIN).min(f.records / SEARCHED_DIVISOR);
+        f.tombstones > enough.max(keys_min / PROBE_DIVISOR)
     })
 }
 
@@ -152,7 +152,7 @@ impl Search<'_> {
             TableSource::for_job(self.table.clone(), family, &range, self.throttle.clone())?;
         let all = sources(&self.inputs, family, &range, &self.throttle)?;
         let mut all = Merge::new(all, Direction::Forward);
-        let distance_min = self.keys_min.div_ceil(PROBE_SHARE);
+        let distance_min = self.keys_min.div_ceil(PROBE_DIVISOR);
         let (mut distance, mut consecutive, mut key) = (distance_min, 0, Vec::new());
         while own.is_valid() {
             consecutive = if own.stored()?.is_tombstone() { consecutive + 1 } else { 0 };

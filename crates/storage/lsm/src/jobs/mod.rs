@@ -48,11 +48,11 @@ use crate::deletion_queue::Obsolete;
 use crate::early::is_level0_due;
 use crate::error::{Error, Result};
 use crate::generation::{Generation, SchedulerState};
+use crate::gradual_deletion::{Remains, SPLIT_REWRITE_STEP_BYTES};
 pub(crate) use crate::jobs::disk_space::SpaceLimit;
-use crate::jobs::pick::{WANTED_SHARE, pick};
+use crate::jobs::pick::{LOW_SPACE_DIVISOR, pick};
 pub(crate) use crate::jobs::subcompaction::Compaction;
 use crate::memtable::Memtable;
-use crate::remains::{REWRITE_STEP_BYTES, Remains};
 use crate::stats::Counters;
 use crate::tree::{Tree, TreeState};
 
@@ -61,9 +61,9 @@ use crate::tree::{Tree, TreeState};
 const QUIET_POLLS: u32 = 16;
 /// Compactions can use a new watermark only after the next flush. A memtable that is still written
 /// to may delay them for this many polls: about a minute.
-const HELD_BACK_POLLS: u32 = 512;
+const UNFLUSHED_WATERMARK_POLLS: u32 = 512;
 /// A compaction that is picked because of dead data frees at least one in this many bytes it reads.
-const DEAD_SHARE: u64 = 4;
+const DEAD_DIVISOR: u64 = 4;
 /// While a quota or the disk lacks space, a memtable of at least this many bytes is flushed: it is
 /// smaller as a table.
 const RECLAIM_FLUSH_BYTES_MIN: u64 = 1 << 20;
@@ -92,11 +92,11 @@ enum Work {
     Compact(CompactWork),
     Survey(Arc<Generation>),
     FindGaps(Arc<Generation>),
-    Clean(Vec<Obsolete>),
-    /// Like `Clean`, but truncates the files in small steps, so that freeing their space does not
+    Delete(Vec<Obsolete>),
+    /// Like `Delete`, but truncates the files in small steps, so that freeing their space does not
     /// stall the disk. They are the inputs of the compactions that drop the other half's keys after
     /// a split.
-    Free(Vec<Obsolete>),
+    DeleteGradually(Vec<Obsolete>),
 }
 
 pub(crate) struct FlushWork {
@@ -120,7 +120,8 @@ pub(crate) fn next_job(tree: &Arc<Tree>) -> Option<Job> {
     }
     // Cleaning comes first: it takes milliseconds and frees disk and cache, and under steady
     // writing there is always something to compact.
-    let work = claim_cleaning(tree).or_else(|| claim_freeing(tree)).or_else(|| claim(tree, true));
+    let work =
+        claim_deletion(tree).or_else(|| claim_gradual_deletion(tree)).or_else(|| claim(tree, true));
     // With nothing else to do, seal a memtable that keeps dead data from being dropped.
     let work = work.or_else(|| if seal_for_space(tree) { claim(tree, true) } else { None });
     work.or_else(|| claim_analysis(tree)).map(|work| Job::new(tree, work))
@@ -131,7 +132,7 @@ pub(crate) fn next_flush(tree: &Arc<Tree>) -> Option<Job> {
     if tree.context.is_destroyed() {
         return None;
     }
-    let work = claim_cleaning(tree).or_else(|| {
+    let work = claim_deletion(tree).or_else(|| {
         let generation = tree.state.load().version.generation.clone();
         let mut scheduler = generation.scheduler.lock();
         let state = current(tree, &generation)?;
@@ -145,19 +146,21 @@ pub(crate) fn next_compaction(tree: &Arc<Tree>) -> Option<Job> {
     if tree.context.is_destroyed() {
         return None;
     }
-    let work = claim_cleaning(tree).or_else(|| claim_freeing(tree)).or_else(|| claim(tree, false));
+    let work = claim_deletion(tree)
+        .or_else(|| claim_gradual_deletion(tree))
+        .or_else(|| claim(tree, false));
     work.or_else(|| claim_analysis(tree)).map(|work| Job::new(tree, work))
 }
 
-fn claim_cleaning(tree: &Tree) -> Option<Work> {
-    Some(tree.context.deletion_queue.take()).filter(|items| !items.is_empty()).map(Work::Clean)
+fn claim_deletion(tree: &Tree) -> Option<Work> {
+    Some(tree.context.deletion_queue.take()).filter(|items| !items.is_empty()).map(Work::Delete)
 }
 
 /// Claims the gradual deletion of files. It takes seconds, so the flush worker does not get it.
-fn claim_freeing(tree: &Tree) -> Option<Work> {
-    Some(tree.context.deletion_queue.take_rewritten())
+fn claim_gradual_deletion(tree: &Tree) -> Option<Work> {
+    Some(tree.context.deletion_queue.take_split_rewrite_inputs())
         .filter(|items| !items.is_empty())
-        .map(Work::Free)
+        .map(Work::DeleteGradually)
 }
 
 /// Claims a job that only reads: a survey or a search for gaps.
@@ -187,7 +190,7 @@ fn seal_for_space(tree: &Tree) -> bool {
     let record_bytes = || state.version.record_bytes();
     let is_due = state.sealed.is_empty()
         && (state.active.is_worth_reclaiming(tree.watermarks.newest(), record_bytes)
-            || holds_split(tree, &state)
+            || has_unflushed_split(tree, &state)
             || defragment::awaits_flush(tree, &state)
             || survey::awaits_flush(tree, &state)
             || gaps::awaits_flush(tree, &state)
@@ -201,11 +204,11 @@ fn seal_for_space(tree: &Tree) -> bool {
 }
 
 /// Whether the log entry of the last split is applied, but not in the tables yet.
-fn holds_split(tree: &Tree, state: &TreeState) -> bool {
+fn has_unflushed_split(tree: &Tree, state: &TreeState) -> bool {
     tree.span.load().as_ref().is_some_and(|span| {
         span.is_split()
-            && !span.is_known_at(state.version.point)
-            && span.is_known_at(state.active.end().point)
+            && !span.is_applied_at(state.version.point)
+            && span.is_applied_at(state.active.end().point)
     })
 }
 
@@ -223,7 +226,7 @@ fn flush_frees_space(tree: &Tree, state: &TreeState) -> bool {
     let is_watermark_unflushed = tree.watermarks.newest() > tree.watermarks.at(version.point);
     let bytes = state.active.bytes();
     let may_be_worth =
-        is_watermark_unflushed && bytes.saturating_mul(WANTED_SHARE) >= version.bytes();
+        is_watermark_unflushed && bytes.saturating_mul(LOW_SPACE_DIVISOR) >= version.bytes();
     bytes >= RECLAIM_FLUSH_BYTES_MIN || may_be_worth && scheduler.unflushed.1 >= QUIET_POLLS
 }
 
@@ -241,19 +244,21 @@ fn compaction_awaits_flush(tree: &Tree, state: &TreeState) -> bool {
     let mut scheduler = version.generation.scheduler.lock();
     let last = state.active.end().point.index;
     count_poll(&mut scheduler.quiet, last);
-    count_poll(&mut scheduler.held_back, version.number());
+    count_poll(&mut scheduler.unflushed_watermark_polls, version.number());
     let is_quiet = scheduler.quiet.1 >= QUIET_POLLS;
     let observed = Some((version.number(), newest));
-    if !is_quiet && scheduler.held_back.1 < HELD_BACK_POLLS || scheduler.free_at == observed {
+    if !is_quiet && scheduler.unflushed_watermark_polls.1 < UNFLUSHED_WATERMARK_POLLS
+        || scheduler.no_useful_flush_at == observed
+    {
         return false;
     }
-    scheduler.held_back.1 = 0;
+    scheduler.unflushed_watermark_polls.1 = 0;
     let plan = pick(version, &tree.options, newest, tree.span_for(point), &scheduler);
     let read = plan.map(|plan| plan.bytes());
     let written = state.active.bytes();
     let is_worth = |share| read.is_some_and(|read| read / share >= written);
-    scheduler.free_at = if is_worth(1) { None } else { observed };
-    is_worth(if is_quiet { 1 } else { DEAD_SHARE })
+    scheduler.no_useful_flush_at = if is_worth(1) { None } else { observed };
+    is_worth(if is_quiet { 1 } else { DEAD_DIVISOR })
 }
 
 /// Claims the flush of the oldest sealed memtable, if the journal is durable far enough for it.
@@ -263,8 +268,8 @@ fn claim_flush(tree: &Tree, state: &TreeState, scheduler: &mut SchedulerState) -
     }
     let memtable = state.sealed.last()?;
     // `defect!` is true only if a test enables the seeded bug; here, a flush ahead of the journal.
-    let may_flush =
-        (tree.durable)() >= memtable.end().gate || holdfast_env::defect!(ENGINE_AHEAD_OF_JOURNAL);
+    let may_flush = (tree.durable)() >= memtable.end().journal_position
+        || holdfast_env::defect!(ENGINE_AHEAD_OF_JOURNAL);
     if !may_flush {
         return None;
     }
@@ -278,7 +283,8 @@ fn claim_flush(tree: &Tree, state: &TreeState, scheduler: &mut SchedulerState) -
 /// of every job that has released them.
 fn current(tree: &Tree, generation: &Arc<Generation>) -> Option<Arc<TreeState>> {
     let state = tree.state.load_full();
-    let is_current = !generation.is_void() && Arc::ptr_eq(generation, &state.version.generation);
+    let is_current =
+        !generation.is_invalidated() && Arc::ptr_eq(generation, &state.version.generation);
     is_current.then_some(state)
 }
 
@@ -307,17 +313,17 @@ fn claim(tree: &Arc<Tree>, with_flush: bool) -> Option<Work> {
     let is_level0_due = is_level0_due(&state.version, &tree.options);
     let observed = Some((state.version.number(), watermark, epoch, is_level0_due));
     if !scheduler.allows_summaries && tree.context.shared.allows_summaries() {
-        (scheduler.allows_summaries, scheduler.idle_at) = (true, None);
+        (scheduler.allows_summaries, scheduler.no_compaction_at) = (true, None);
     }
     if scheduler.is_disk_low != tree.context.shared.is_disk_low() {
-        (scheduler.is_disk_low, scheduler.idle_at) = (!scheduler.is_disk_low, None);
+        (scheduler.is_disk_low, scheduler.no_compaction_at) = (!scheduler.is_disk_low, None);
     }
     defragment::finish_if_reached(tree, &state.version, &mut scheduler);
-    if scheduler.idle_at == observed {
+    if scheduler.no_compaction_at == observed {
         return None;
     }
     let Some(plan) = pick(&state.version, &tree.options, watermark, span, &scheduler) else {
-        scheduler.idle_at = observed;
+        scheduler.no_compaction_at = observed;
         defragment::note_idle(tree, &mut scheduler);
         return None;
     };
@@ -357,7 +363,7 @@ impl Job {
         match &self.work {
             Work::Flush(_) => JobKind::Flush,
             Work::Compact(_) | Work::Survey(_) | Work::FindGaps(_) => JobKind::Compaction,
-            Work::Clean(_) | Work::Free(_) => JobKind::Cleaning,
+            Work::Delete(_) | Work::DeleteGradually(_) => JobKind::Cleaning,
         }
     }
 
@@ -365,9 +371,9 @@ impl Job {
     pub fn bytes(&self) -> u64 {
         match &self.work {
             Work::Flush(work) => work.memtable.bytes(),
-            Work::Compact(work) if work.compaction.plan.is_move => 0,
+            Work::Compact(work) if work.compaction.plan.is_trivial_move => 0,
             Work::Compact(work) => work.compaction.part_bytes(),
-            Work::Survey(_) | Work::FindGaps(_) | Work::Clean(_) | Work::Free(_) => 0,
+            Work::Survey(_) | Work::FindGaps(_) | Work::Delete(_) | Work::DeleteGradually(_) => 0,
         }
     }
 
@@ -375,7 +381,8 @@ impl Job {
     ///
     /// # Errors
     /// [`Error::NoSpace`]: nothing changed, wait for space before polling for jobs again.
-    /// [`Error::Void`]: the engine was destroyed or replaced meanwhile, and nothing is left to do.
+    /// [`Error::Invalidated`]: the engine was destroyed or replaced meanwhile, and nothing is left
+    /// to do.
     /// If [`is_fatal`](Error::is_fatal) returns true, the process must stop.
     pub fn run(mut self) -> Result<()> {
         let outcome = match &mut self.work {
@@ -386,8 +393,8 @@ impl Job {
             }
             Work::Survey(generation) => survey::run(&self.tree, generation),
             Work::FindGaps(generation) => gaps::run(&self.tree, generation),
-            Work::Clean(items) => clean(&self.tree, items),
-            Work::Free(items) => {
+            Work::Delete(items) => clean(&self.tree, items),
+            Work::DeleteGradually(items) => {
                 truncate_gradually(&self.tree, items).and_then(|()| clean(&self.tree, items))
             }
         };
@@ -397,7 +404,7 @@ impl Job {
         // Its files may have been moved or deleted meanwhile, which looks like a failing disk;
         // nothing depends on them any more.
         outcome.map_err(|error| {
-            if !self.is_void() {
+            if !self.is_invalidated() {
                 return error;
             }
             holdfast_env::sometimes!(JOB_VOID);
@@ -405,8 +412,9 @@ impl Job {
         })
     }
 
-    fn is_void(&self) -> bool {
-        self.generation().map_or_else(|| self.tree.context.is_destroyed(), Generation::is_void)
+    fn is_invalidated(&self) -> bool {
+        self.generation()
+            .map_or_else(|| self.tree.context.is_destroyed(), Generation::is_invalidated)
     }
 
     fn generation(&self) -> Option<&Generation> {
@@ -414,23 +422,22 @@ impl Job {
             Work::Flush(work) => Some(&work.generation),
             Work::Compact(work) => Some(&work.generation),
             Work::Survey(generation) | Work::FindGaps(generation) => Some(generation),
-            Work::Clean(_) | Work::Free(_) => None,
+            Work::Delete(_) | Work::DeleteGradually(_) => None,
         }
     }
 }
 
 /// Frees the space of files step by step. A file for which that fails is left to [`clean`].
 fn truncate_gradually(tree: &Tree, items: &[Obsolete]) -> Result<()> {
-    let (context, rewrites) = (&tree.context, &tree.context.shared.rewrites);
-    let start = rewrites.start();
+    let (context, split_rewrites) = (&tree.context, &tree.context.shared.split_rewrites);
+    let start = split_rewrites.start();
     for item in items {
         let Obsolete::File(path) = item else { continue };
-        let mut remains = Remains::of_rewritten(context.disk.clone(), path.clone());
+        let mut gradual_deletion = Remains::of_file(context.disk.clone(), path.clone());
         while !context.is_destroyed() {
-            match remains.shrink() {
-                Ok(true) => {
-                    rewrites.wait_for(start, REWRITE_STEP_BYTES, &|| context.is_destroyed())
-                }
+            match gradual_deletion.shrink() {
+                Ok(true) => split_rewrites
+                    .wait_for(start, SPLIT_REWRITE_STEP_BYTES, &|| context.is_destroyed()),
                 Err(error) if error.is_fatal() => return Err(error),
                 Ok(false) | Err(_) => break,
             }
@@ -446,7 +453,7 @@ fn clean(tree: &Tree, items: &mut Vec<Obsolete>) -> Result<()> {
         let cleared = item.clear(tree.context.disk.as_ref(), &tree.context.shared);
         let is_left = cleared.is_err();
         if !is_left {
-            tree.context.deletion_queue.note_cleared(item);
+            tree.context.deletion_queue.note_deleted(item);
         }
         // No other error may hide one after which the process must stop.
         if is_left && !outcome.as_ref().is_err_and(Error::is_fatal) {
@@ -472,7 +479,7 @@ impl Drop for Job {
             Work::FindGaps(generation) => {
                 generation.scheduler.lock().gap_searches.is_running = false
             }
-            Work::Clean(items) | Work::Free(items) => {
+            Work::Delete(items) | Work::DeleteGradually(items) => {
                 for item in items.drain(..) {
                     self.tree.context.deletion_queue.push(item);
                 }

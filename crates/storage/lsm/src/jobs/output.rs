@@ -21,16 +21,16 @@ use std::sync::Arc;
 use holdfast_env::Disk;
 
 use crate::blob::{BlobFile, BlobWriter};
-use crate::budget::RewriteStart;
+use crate::budget::SplitRewriteStart;
 use crate::error::{Error, Result};
+use crate::file_writer::Throttle;
 use crate::generation::Generation;
 use crate::options::{Compression, ExpiresAt};
-use crate::sink::Throttle;
 use crate::table::{
-    FileDescriptor, Indexes, PIECES_MAX, Stored, Table, TableFile, TableWriter, WriterOptions,
-    WrittenWith,
+    FRAGMENTS_MAX, FileDescriptor, IndexLoading, StoredValue, Table, TableFile, TableWriter,
+    WriteSettings, WriterOptions,
 };
-use crate::tombstone::{Fragments, RangeTombstone, Stamp, successor};
+use crate::tombstone::{FragmentedTombstones, RangeTombstone, Stamp, successor};
 use crate::tree::Tree;
 use crate::types::Family;
 use crate::version::Version;
@@ -86,11 +86,11 @@ pub(crate) struct Output<'a> {
     table_bytes_max: u64,
     level: usize,
     /// The oldest readable revision and the other settings with which the tables are written.
-    written: WrittenWith,
+    settings: WriteSettings,
     writer: Option<TableWriter>,
     last_key: Option<(Family, Vec<u8>)>,
     /// The family being written, and those of its range tombstones that no table has yet.
-    ranges: Option<(Family, VecDeque<RangeTombstone>)>,
+    range_tombstones: Option<(Family, VecDeque<RangeTombstone>)>,
     /// Finished tables, each with the id that its blocks are cached under.
     finished: Vec<(FileDescriptor, u64)>,
     blob_writer: Option<BlobWriter>,
@@ -101,7 +101,7 @@ pub(crate) struct Output<'a> {
     reserved_bytes: u64,
     /// Set if the job only drops the other half's keys after the engine's shard has split in two.
     /// Such a job has a lower rate limit.
-    rewrite: Option<RewriteStart>,
+    rewrite: Option<SplitRewriteStart>,
     /// The tree's existing tables, in which unknown `existed` bits are looked up. `None` if the new
     /// tables get no summaries.
     below: Option<Arc<Version>>,
@@ -117,7 +117,7 @@ impl<'a> Output<'a> {
         generation: &'a Arc<Generation>,
         level: usize,
         table_bytes_max: u64,
-        written: WrittenWith,
+        settings: WriteSettings,
     ) -> Self {
         Self {
             tree,
@@ -125,10 +125,10 @@ impl<'a> Output<'a> {
             compression: tree.options.compression[level],
             level,
             table_bytes_max,
-            written,
+            settings,
             writer: None,
             last_key: None,
-            ranges: None,
+            range_tombstones: None,
             finished: Vec::new(),
             blob_writer: None,
             finished_blobs: Vec::new(),
@@ -152,8 +152,9 @@ impl<'a> Output<'a> {
         self.reserved_bytes = bytes;
     }
 
-    /// Gives the tables sums and outlines. The job must then call [`Output::inherit`] for each data
-    /// record that it reads. Bits that no record has are looked up in the deeper levels of `below`.
+    /// Gives the tables sums and outlines. The job must then call [`Output::inherit_existed`] for
+    /// each data record that it reads. Bits that no record has are looked up in the deeper levels
+    /// of `below`.
     pub(crate) fn summarize(&mut self, below: Arc<Version>) {
         self.below = Some(below);
     }
@@ -170,7 +171,7 @@ impl<'a> Output<'a> {
     /// read. That is the record itself if it `was_added`, and otherwise an older version that is
     /// dropped. The surviving version replaces all dropped ones, so it takes the bit of the oldest.
     #[inline]
-    pub(crate) fn inherit(&mut self, key: &[u8], was_added: bool, existed: Option<bool>) {
+    pub(crate) fn inherit_existed(&mut self, key: &[u8], was_added: bool, existed: Option<bool>) {
         let (Some(writer), Some(_)) = (&mut self.writer, &self.below) else { return };
         let is_last = |(_, last): &(Family, Vec<u8>)| last == key;
         // `defect!` is true only if a test enables this seeded bug: the bit is not inherited.
@@ -186,7 +187,7 @@ impl<'a> Output<'a> {
     /// Makes the `existed` bit of the last record final. `older` is the record that follows, if it
     /// has the same key.
     #[inline]
-    fn resolve_existed(&mut self, older: Option<Stored<'_>>) -> Result<()> {
+    fn resolve_existed(&mut self, older: Option<StoredValue<'_>>) -> Result<()> {
         if std::mem::take(&mut self.is_existed_unknown)
             && let (Some(writer), Some(below), Some((_, key))) =
                 (&mut self.writer, &self.below, &self.last_key)
@@ -221,7 +222,7 @@ impl<'a> Output<'a> {
         family: Family,
         key: &[u8],
         (seq, ordinal): Stamp,
-        value: Stored<'_>,
+        value: StoredValue<'_>,
         head: Option<&[u8]>,
     ) -> Result<()> {
         let same_key = self.last_key.as_ref().is_some_and(|(f, k)| *f == family && k == key);
@@ -252,8 +253,8 @@ impl<'a> Output<'a> {
             && let Some(heads) = self.tree.options.head_bytes
         {
             let head = match value {
-                Stored::Inline(value) => Stored::Inline(heads.of(value)),
-                _ => head.map_or(value, |head| Stored::Inline(heads.of(head))),
+                StoredValue::Inline(value) => StoredValue::Inline(heads.of(value)),
+                _ => head.map_or(value, |head| StoredValue::Inline(heads.of(head))),
             };
             writer.outline(key, (seq, ordinal), head);
         }
@@ -264,9 +265,9 @@ impl<'a> Output<'a> {
     }
 
     /// Puts the block of the last record into the cache when it is written.
-    pub(crate) fn keep_warm(&mut self) {
+    pub(crate) fn cache_current_block(&mut self) {
         if let Some(writer) = &mut self.writer {
-            writer.keep_warm();
+            writer.cache_current_block();
         }
     }
 
@@ -276,38 +277,41 @@ impl<'a> Output<'a> {
     }
 
     /// Returns when a value expires, if it does.
-    fn expires_at(&self, family: Family, value: Stored<'_>) -> Option<u64> {
+    fn expires_at(&self, family: Family, value: StoredValue<'_>) -> Option<u64> {
         match (value, self.tree.options.expires_at) {
-            (Stored::Inline(value), Some(ExpiresAt(of))) if family == Family::Data => of(value),
-            (Stored::Blob(reference), _) => reference.expires_at,
+            (StoredValue::Inline(value), Some(ExpiresAt(of))) if family == Family::Data => {
+                of(value)
+            }
+            (StoredValue::Blob(reference), _) => reference.expires_at,
             _ => None,
         }
     }
 
     /// Begins `family`, whose records come next, with the range tombstones over them.
-    pub(crate) fn begin_family(&mut self, family: Family, ranges: Fragments) {
-        assert!(self.ranges.is_none(), "families end before others begin");
-        self.ranges = Some((family, ranges.into_pieces().into()));
+    pub(crate) fn begin_family(&mut self, family: Family, range_tombstones: FragmentedTombstones) {
+        assert!(self.range_tombstones.is_none(), "families end before others begin");
+        self.range_tombstones = Some((family, range_tombstones.into_fragments().into()));
     }
 
     /// Ends the family. The rest of its range tombstones goes to the last table, and to further
     /// ones if there are many.
     pub(crate) fn end_family(&mut self) -> Result<()> {
         self.resolve_existed(None)?;
-        let Some((family, mut remaining)) = self.ranges.take() else { return Ok(()) };
+        let Some((family, mut remaining)) = self.range_tombstones.take() else { return Ok(()) };
         while !remaining.is_empty() {
             let mut writer = match self.writer.take() {
                 Some(writer) => writer,
                 None => self.begin_table()?,
             };
             let mut taken = 0;
-            while let Some(piece) = remaining.pop_front() {
+            while let Some(fragment) = remaining.pop_front() {
                 let has_same_bounds =
-                    remaining.front().is_some_and(|next| next.start == piece.start);
-                let largest = piece.largest();
-                writer.add_range(family, piece);
+                    remaining.front().is_some_and(|next| next.start == fragment.start);
+                let largest = fragment.largest();
+                writer.add_range_tombstone(family, fragment);
                 taken += 1;
-                // The next table must not begin before this one ends, by its pieces or its records.
+                // The next table must not begin before this one ends, by its fragments or its
+                // records.
                 let is_behind_records = |start: &[u8]| {
                     let last_key = self.last_key.as_ref().filter(|(last, _)| *last == family);
                     last_key.is_none_or(|(_, key)| start > &key[..])
@@ -315,7 +319,7 @@ impl<'a> Output<'a> {
                 let is_apart = remaining
                     .front()
                     .is_some_and(|next| next.start > largest && is_behind_records(&next.start));
-                if taken >= pieces_max() && !has_same_bounds && is_apart {
+                if taken >= fragments_max() && !has_same_bounds && is_apart {
                     break;
                 }
             }
@@ -330,36 +334,36 @@ impl<'a> Output<'a> {
     /// Whether the next key should begin another table.
     fn is_full(&self) -> bool {
         let Some(writer) = &self.writer else { return false };
-        let many_ranges = || {
+        let has_many_fragments = || {
             let (Some((family, remaining)), Some((last_family, last_key))) =
-                (&self.ranges, &self.last_key)
+                (&self.range_tombstones, &self.last_key)
             else {
                 return false;
             };
-            let nth = remaining.get(pieces_max());
-            family == last_family && nth.is_some_and(|piece| piece.start <= *last_key)
+            let nth = remaining.get(fragments_max());
+            family == last_family && nth.is_some_and(|fragment| fragment.start <= *last_key)
         };
-        writer.bytes() >= self.table_bytes_max || many_ranges()
+        writer.bytes() >= self.table_bytes_max || has_many_fragments()
     }
 
     /// Ends the table after the last key. Range tombstones are split there, too: a table's bounds
     /// include the keys it hides, and tables of a level must not overlap.
     fn split_table(&mut self) -> Result<()> {
         if let (Some((family, remaining)), Some((last_family, last_key)), Some(writer)) =
-            (&mut self.ranges, &self.last_key, &mut self.writer)
+            (&mut self.range_tombstones, &self.last_key, &mut self.writer)
             && family == last_family
         {
             let next_key = successor(last_key);
             let mut rest = Vec::new();
-            while remaining.front().is_some_and(|piece| piece.start < next_key) {
-                let Some(piece) = remaining.pop_front() else { break };
-                if piece.end > next_key {
-                    rest.push(RangeTombstone { start: next_key.clone(), ..piece.clone() });
+            while remaining.front().is_some_and(|fragment| fragment.start < next_key) {
+                let Some(fragment) = remaining.pop_front() else { break };
+                if fragment.end > next_key {
+                    rest.push(RangeTombstone { start: next_key.clone(), ..fragment.clone() });
                 }
-                let end = piece.end.clone().min(next_key.clone());
-                writer.add_range(*family, RangeTombstone { end, ..piece });
+                let end = fragment.end.clone().min(next_key.clone());
+                writer.add_range_tombstone(*family, RangeTombstone { end, ..fragment });
             }
-            rest.into_iter().rev().for_each(|piece| remaining.push_front(piece));
+            rest.into_iter().rev().for_each(|fragment| remaining.push_front(fragment));
         }
         self.finish_table()
     }
@@ -368,10 +372,10 @@ impl<'a> Output<'a> {
     /// it is.
     fn separate_value<'v>(
         &mut self,
-        value: Stored<'v>,
+        value: StoredValue<'v>,
         expires: Option<u64>,
-    ) -> Result<Stored<'v>> {
-        let Stored::Inline(bytes) = value else { return Ok(value) };
+    ) -> Result<StoredValue<'v>> {
+        let StoredValue::Inline(bytes) = value else { return Ok(value) };
         let options = &self.tree.options;
         if bytes.len() < options.blob_bytes_min {
             return Ok(value);
@@ -385,7 +389,7 @@ impl<'a> Output<'a> {
         };
         let reference = writer.add(bytes, expires)?;
         self.blob_writer = Some(writer);
-        Ok(Stored::Blob(reference))
+        Ok(StoredValue::Blob(reference))
     }
 
     fn begin_blob(&mut self) -> Result<BlobWriter> {
@@ -395,7 +399,7 @@ impl<'a> Output<'a> {
         self.files.paths.push(path.clone());
         let disk = self.tree.context.disk.as_ref();
         let birth = self.tree.entropy.u128();
-        let epoch = self.written.span_epoch;
+        let epoch = self.settings.span_epoch;
         BlobWriter::create(disk, &path, number, birth, epoch, self.compression, self.throttle())
     }
 
@@ -426,20 +430,20 @@ impl<'a> Output<'a> {
     }
 
     /// Applies the rate limit of rewrites after a split, as a part of the rewrite begun at `start`.
-    pub(crate) fn slow_down(&mut self, start: RewriteStart) {
+    pub(crate) fn throttle_as_split_rewrite(&mut self, start: SplitRewriteStart) {
         self.rewrite = Some(start);
     }
 
     pub(crate) fn throttle(&self) -> Throttle {
         let shared = self.tree.context.shared.clone();
         let generation = self.generation.clone();
-        Throttle { shared, generation, can_wait: self.written.can_wait, rewrite: self.rewrite }
+        Throttle { shared, generation, can_wait: self.settings.can_wait, rewrite: self.rewrite }
     }
 
     fn finish_table(&mut self) -> Result<()> {
         if let Some(writer) = self.writer.take() {
             let cache_id = writer.cache_id();
-            self.finished.push((writer.finish(self.written)?, cache_id));
+            self.finished.push((writer.finish(self.settings)?, cache_id));
         }
         Ok(())
     }
@@ -465,7 +469,7 @@ impl<'a> Output<'a> {
         let open = |(descriptor, cache_id): &(FileDescriptor, u64)| {
             let path = self.generation.table_path(descriptor.number);
             let file = TableFile::new(self.tree.context.clone(), path, *cache_id);
-            Table::open(file, *descriptor, self.level, &blob, Indexes::Eager).map(Arc::new)
+            Table::open(file, *descriptor, self.level, &blob, IndexLoading::Eager).map(Arc::new)
         };
         let tables = self.finished.iter().map(open).collect::<Result<Vec<_>>>()?;
         let all = self.finished.iter().map(|(table, _)| table).chain(&self.finished_blobs);
@@ -475,6 +479,6 @@ impl<'a> Output<'a> {
 }
 
 /// Returns the number of range tombstones after which a table ends.
-fn pieces_max() -> usize {
-    holdfast_env::squeezed!("tombstones of a table", PIECES_MAX, 2)
+fn fragments_max() -> usize {
+    holdfast_env::squeezed!("tombstones of a table", FRAGMENTS_MAX, 2)
 }

@@ -20,29 +20,37 @@
 use std::sync::Arc;
 
 use crate::span::SpanFilter;
-use crate::tombstone::{Fragments, Stamp};
+use crate::tombstone::{FragmentedTombstones, Stamp};
 use crate::types::Family;
 
 /// Decides on records that come sorted by family, key and descending sequence number.
-pub(crate) struct Retain {
+pub(crate) struct RetentionFilter {
     watermark: u64,
     family: Option<Family>,
     key: Vec<u8>,
     /// The keys that the range (shard) owns; all others are foreign.
     span: Option<Arc<SpanFilter>>,
     /// Range tombstones of the family; only those at or below its watermark apply.
-    ranges: Fragments,
+    range_tombstones: FragmentedTombstones,
     /// Whether the key no longer belongs to the tree.
     is_foreign: bool,
     /// Whether a newer version of the key already serves all readers that are left.
     is_covered: bool,
 }
 
-impl Retain {
+impl RetentionFilter {
     pub(crate) fn new(watermark: u64, span: Option<Arc<SpanFilter>>) -> Self {
         let (family, key) = (None, Vec::new());
-        let ranges = Fragments::default();
-        Self { watermark, family, key, span, ranges, is_foreign: false, is_covered: false }
+        let range_tombstones = FragmentedTombstones::default();
+        Self {
+            watermark,
+            family,
+            key,
+            span,
+            range_tombstones,
+            is_foreign: false,
+            is_covered: false,
+        }
     }
 
     /// Returns the sequence number up to which readers need only the newest records of `family`.
@@ -51,8 +59,8 @@ impl Retain {
     }
 
     /// Applies these range tombstones to the family whose records come next.
-    pub(crate) fn set_range_tombstones(&mut self, ranges: &Fragments) {
-        self.ranges.clone_from(ranges);
+    pub(crate) fn set_range_tombstones(&mut self, range_tombstones: &FragmentedTombstones) {
+        self.range_tombstones.clone_from(range_tombstones);
     }
 
     /// Whether the record stays. `older_below` returns whether an older version of the key may be
@@ -74,7 +82,8 @@ impl Retain {
         }
         let watermark = self.watermark(family);
         // A record exactly at the watermark is a change that a reader may still request.
-        let is_hidden = seq < watermark && self.ranges.hides(key, (seq, ordinal), watermark);
+        let is_hidden =
+            seq < watermark && self.range_tombstones.hides(key, (seq, ordinal), watermark);
         if self.is_covered || self.is_foreign || is_hidden {
             return false;
         }
@@ -96,7 +105,7 @@ mod tests {
     use crate::tombstone::RangeTombstone;
 
     fn kept(watermark: u64, versions: &[(u64, bool)], older_below: bool) -> Vec<u64> {
-        let mut retain = Retain::new(watermark, None);
+        let mut retain = RetentionFilter::new(watermark, None);
         let keeps = |(seq, tombstone): &&(u64, bool)| {
             retain.keeps(Family::Data, b"k", (*seq, 0), *tombstone, || older_below)
         };
@@ -118,7 +127,7 @@ mod tests {
             let owns: crate::span::Owns = Arc::new(|_, key| key < &b"m"[..]);
             let since = holdfast_model::LogIndex(1);
             let span = SpanFilter { epoch, since, owns, earlier: None };
-            let mut retain = Retain::new(0, Some(Arc::new(span)));
+            let mut retain = RetentionFilter::new(0, Some(Arc::new(span)));
             let mut keeps = |family, key: &[u8]| retain.keeps(family, key, (5, 0), false, || true);
             assert!(keeps(Family::Data, b"a") && !keeps(Family::Data, b"n"));
             assert!(keeps(Family::Lock, b"a"));
@@ -139,8 +148,8 @@ mod tests {
     fn range_tombstone_takes_what_it_hides_once_the_watermark_has_reached_it() {
         let range = RangeTombstone { start: "a".into(), end: "m".into(), seq: 6, ordinal: 2 };
         let kept = |watermark, family, key: &[u8]| {
-            let mut retain = Retain::new(watermark, None);
-            retain.set_range_tombstones(&Fragments::of(
+            let mut retain = RetentionFilter::new(watermark, None);
+            retain.set_range_tombstones(&FragmentedTombstones::of(
                 vec![range.clone()],
                 retain.watermark(family),
             ));

@@ -14,7 +14,7 @@ use std::sync::{Arc, OnceLock};
 
 use holdfast_env::sync::Mutex;
 
-use crate::budget::RewriteStart;
+use crate::budget::SplitRewriteStart;
 use crate::generation::Generation;
 use crate::jobs::disk_space::SpaceReservation;
 use crate::jobs::output::JobOutput;
@@ -65,7 +65,7 @@ pub(crate) struct Compaction {
     pub(crate) plan: Plan,
     /// The moment at which it began, for the rate limit of *rewrites*: the compactions that drop
     /// the other half's keys after a range (shard) has split.
-    pub(crate) start: RewriteStart,
+    pub(crate) start: SplitRewriteStart,
     parts: Vec<KeyInterval>,
     progress: Mutex<Progress>,
     /// The disk space for its output, which other jobs must not count on until this is dropped.
@@ -91,10 +91,10 @@ impl Compaction {
         let parts = parts_of(&plan, part_bytes);
         let waiting = (0..parts.len()).rev().collect();
         let progress = Mutex::new(Progress { waiting, ..Progress::default() });
-        let start = shared.rewrites.start();
-        // A *move* only assigns tables to another level, and so needs no disk space.
+        let start = shared.split_rewrites.start();
+        // A trivial move only assigns tables to another level, and so needs no disk space.
         let reservation =
-            SpaceReservation::new(shared, if plan.is_move { 0 } else { plan.bytes() });
+            SpaceReservation::new(shared, if plan.is_trivial_move { 0 } else { plan.bytes() });
         Self {
             plan,
             start,
@@ -119,10 +119,10 @@ impl Compaction {
     }
 
     /// Whether the part that was just taken should yield to other compactions. Only the cleanup
-    /// after a range split (`is_for_span`) yields, and only before its first part, because the
-    /// tables would otherwise stay reserved meanwhile.
+    /// after a range split yields, and only before its first part, because the tables would
+    /// otherwise stay reserved meanwhile.
     pub(crate) fn can_wait(&self) -> bool {
-        self.plan.is_for_span && self.progress.lock().waiting.len() + 1 == self.parts.len()
+        self.plan.is_split_rewrite && self.progress.lock().waiting.len() + 1 == self.parts.len()
     }
 
     pub(crate) fn part(&self, part: usize) -> &KeyInterval {
@@ -172,7 +172,7 @@ impl Compaction {
         }
         let is_untouched =
             progress.results.is_empty() && progress.waiting.len() == self.parts.len();
-        let is_moved = was_run && self.plan.is_move;
+        let is_moved = was_run && self.plan.is_trivial_move;
         let is_over = progress.has_failed || progress.is_complete || is_moved || is_untouched;
         if progress.running == 0 && is_over {
             scheduler.compactions.retain(|compaction| !Arc::ptr_eq(compaction, self));
@@ -184,7 +184,7 @@ impl Compaction {
 /// Returns bounds that divide what `plan` reads evenly, as far as the tables' partitions allow.
 fn parts_of(plan: &Plan, part_bytes: u64) -> Vec<KeyInterval> {
     let count = (plan.bytes() / part_bytes.max(1)).clamp(1, PARTS_MAX);
-    if plan.is_move || count == 1 {
+    if plan.is_trivial_move || count == 1 {
         return vec![KeyInterval::default()];
     }
     let mut points: Vec<_> = plan.tables().flat_map(|t| t.partition_ends()).collect();

@@ -26,11 +26,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::error::Result;
+use crate::file_writer::Throttle;
 use crate::generation::{Generation, SchedulerState};
-use crate::jobs::pick::{WANTED_SHARE, dead_bytes_min, dead_share};
-use crate::jobs::{HELD_BACK_POLLS, QUIET_POLLS, count_poll};
+use crate::jobs::pick::{LOW_SPACE_DIVISOR, dead_bytes_min, rewrite_bytes_per_dead_byte};
+use crate::jobs::{QUIET_POLLS, UNFLUSHED_WATERMARK_POLLS, count_poll};
 use crate::limits::LEVELS;
-use crate::sink::Throttle;
 use crate::table::{Sample, SeqRange, Table};
 use crate::tree::{Tree, TreeState};
 use crate::types::Family;
@@ -38,7 +38,7 @@ use crate::types::Family;
 /// Scheduler polls between two surveys: a few seconds. While disk space is short, an eighth of
 /// that.
 const PAUSE_POLLS: usize = 24;
-const SHORT_PAUSE_SHARE: usize = 8;
+const SHORT_PAUSE_DIVISOR: usize = 8;
 /// The pause is one poll longer for this many samples, which bounds the share of CPU time.
 const SAMPLES_PER_POLL: usize = 128;
 /// A sample represents at least this many data blocks of its table.
@@ -51,7 +51,7 @@ pub(crate) struct Surveys {
     pub(crate) dead: DeadData,
     pub(super) is_running: bool,
     /// The samples of each table, by its number. A running survey moves them out of this map.
-    probes: BTreeMap<u64, Vec<Probe>>,
+    probes: BTreeMap<u64, Vec<TrackedSample>>,
     /// The tree's version (set of tables) and watermark at the last survey, if it covered all
     /// tables.
     complete_at: Option<(u64, u64)>,
@@ -88,7 +88,7 @@ pub(crate) struct DeadSample {
 }
 
 /// A sample, and what earlier surveys have found out about it.
-struct Probe {
+struct TrackedSample {
     sample: Sample,
     /// Its key has no later change up to this revision.
     live_at: u64,
@@ -138,7 +138,7 @@ pub(super) fn claim(tree: &Tree, state: &TreeState, scheduler: &mut SchedulerSta
         scheduler.surveys.dead = DeadData::default();
         return false;
     }
-    let share = if scheduler.lacks_space() { SHORT_PAUSE_SHARE } else { 1 };
+    let share = if scheduler.lacks_space() { SHORT_PAUSE_DIVISOR } else { 1 };
     let surveys = &mut scheduler.surveys;
     surveys.polls = surveys.polls.saturating_add(1);
     let is_due = !surveys.is_running
@@ -156,15 +156,17 @@ pub(super) fn awaits_flush(tree: &Tree, state: &TreeState) -> bool {
     let DeadData { unflushed_bytes, unflushed_seq, .. } = scheduler.surveys.dead;
     // A few scattered changes make a table that overlaps all others, and may be merged with them.
     let significant =
-        (state.version.bytes() / WANTED_SHARE).min(tree.options.compaction_part_bytes);
+        (state.version.bytes() / LOW_SPACE_DIVISOR).min(tree.options.compaction_part_bytes);
     let is_worth = unflushed_bytes >= dead_bytes_min(&tree.options, &scheduler).max(significant)
         && (tree.watermarks.at(point) + 1..=tree.watermarks.newest()).contains(&unflushed_seq)
-        && unflushed_bytes.saturating_mul(dead_share(&scheduler)) >= state.active.bytes();
+        && unflushed_bytes.saturating_mul(rewrite_bytes_per_dead_byte(&scheduler))
+            >= state.active.bytes();
     is_worth
         && (scheduler.lacks_space()
             || count_poll(&mut scheduler.surveys.applied, tree.published.load().index.0)
                 >= QUIET_POLLS
-            || count_poll(&mut scheduler.surveys.durable, point.index.0) >= HELD_BACK_POLLS)
+            || count_poll(&mut scheduler.surveys.durable, point.index.0)
+                >= UNFLUSHED_WATERMARK_POLLS)
 }
 
 /// Runs a survey that was claimed.
@@ -180,7 +182,7 @@ pub(super) fn run(tree: &Tree, generation: &Arc<Generation>) -> Result<()> {
     let outcome =
         survey.sample(&mut probes).and_then(|all| Ok((all, survey.find_dead(&mut probes)?)));
     let mut scheduler = generation.scheduler.lock();
-    (scheduler.idle_at, scheduler.free_at) = (None, None);
+    (scheduler.no_compaction_at, scheduler.no_useful_flush_at) = (None, None);
     let surveys = &mut scheduler.surveys;
     surveys.samples = probes.values().map(Vec::len).sum();
     (surveys.probes, surveys.polls) = (probes, 0);
@@ -201,7 +203,7 @@ struct Survey<'a> {
 impl Survey<'_> {
     /// Samples the tables that have records below the watermark and no samples yet. Returns false
     /// if some are left, because it has read as much as a part of a compaction.
-    fn sample(&self, probes: &mut BTreeMap<u64, Vec<Probe>>) -> Result<bool> {
+    fn sample(&self, probes: &mut BTreeMap<u64, Vec<TrackedSample>>) -> Result<bool> {
         let options = &self.tree.options;
         let shared = self.tree.context.shared.clone();
         let generation = self.state.version.generation.clone();
@@ -218,14 +220,15 @@ impl Survey<'_> {
             let stride_min = options.block_bytes as u64 * STRIDE_BLOCKS_MIN;
             let (samples, bytes) = table.samples(stride_min, &throttle)?;
             read_bytes += bytes;
-            let probe = |sample: Sample| Probe { live_at: sample.seq, sample, change: None };
+            let probe =
+                |sample: Sample| TrackedSample { live_at: sample.seq, sample, change: None };
             probes.insert(table.number(), samples.into_iter().map(probe).collect());
         }
         Ok(true)
     }
 
     /// Finds the samples that are dead.
-    fn find_dead(&self, probes: &mut BTreeMap<u64, Vec<Probe>>) -> Result<DeadData> {
+    fn find_dead(&self, probes: &mut BTreeMap<u64, Vec<TrackedSample>>) -> Result<DeadData> {
         let version = &self.state.version;
         let durable = self.tree.watermarks.at(version.point);
         let mut dead = DeadData::default();
@@ -243,7 +246,7 @@ impl Survey<'_> {
     }
 
     /// Looks up a later change of a sample of `table`, unless the table with that change is known.
-    fn update(&self, level: usize, table: &Table, probe: &mut Probe) -> Result<()> {
+    fn update(&self, level: usize, table: &Table, probe: &mut TrackedSample) -> Result<()> {
         let known_table = probe.change.and_then(|change| change.table);
         if known_table.is_some_and(|t| self.tables.contains(&t)) || probe.live_at >= self.watermark
         {
@@ -265,7 +268,7 @@ impl Survey<'_> {
         key: &[u8],
         seqs: SeqRange,
     ) -> Result<Option<Change>> {
-        let has_history = own.properties().garbage + own.properties().ranges > 0;
+        let has_history = own.properties().garbage + own.properties().range_tombstones > 0;
         let tables = self.state.version.upward_from(level, key);
         for table in tables.filter(|table| has_history || table.number() != own.number()) {
             if let Some(seq) = table.change_of(key, seqs)? {

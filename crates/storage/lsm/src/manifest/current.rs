@@ -1,14 +1,13 @@
 //! The `CURRENT` file, which identifies the generation in use: the directory with the engine's
 //! manifest and tables. Installing a Raft snapshot switches to a new one by replacing this file.
-//! The checksums of other files are seeded with a *birth id*, the random ID of their file. This one
-//! uses 0.
+//! The checksums of other files are seeded with their random unique id. This one uses 0.
 //!
 //! ```text
 //!   0  magic       8 bytes
 //!   8  version     u32
 //!  12  zero        u32
 //!  16  generation  u64
-//!  24  checksum    u64   xxh3 of [0, 24), seeded by offset 0 and no birth id: the file is
+//!  24  checksum    u64   xxh3 of [0, 24), seeded by offset 0 and no unique id: the file is
 //!                        replaced as a whole and refers to no other file's content
 //! ```
 
@@ -31,14 +30,14 @@ pub(crate) fn read_current(disk: &dyn Disk, path: &Path) -> Result<Option<u64>> 
         return Ok(None);
     }
     let bytes = disk.read(path).map_err(|e| Error::io("read", path, e))?;
-    decode(&bytes)
-        .map(Some)
-        .map_err(|what| newer(path, &bytes).unwrap_or_else(|| Error::corrupt(path, 0, what)))
+    decode(&bytes).map(Some).map_err(|what| {
+        newer_format_error(path, &bytes).unwrap_or_else(|| Error::corrupt(path, 0, what))
+    })
 }
 
 /// Returns an error if a newer binary wrote the file. Magic, version and checksum keep their
 /// offsets in every version of the format.
-fn newer(path: &Path, bytes: &[u8]) -> Option<Error> {
+fn newer_format_error(path: &Path, bytes: &[u8]) -> Option<Error> {
     let covered = bytes.get(..24).filter(|covered| covered.starts_with(MAGIC))?;
     let found = Decoder::new(bytes.get(8..)?).u32()?;
     let sum = Decoder::new(bytes.get(24..)?).u64()?;

@@ -2,8 +2,7 @@
 //! edit).
 //!
 //! The first record is a *base*, which lists all files. The *read point* is the last applied log
-//! entry that the tables contain, and `floor` is the oldest revision that they can serve. `birth`
-//! is the random id of a file.
+//! entry that the tables contain, and `floor` is the oldest revision that they can serve.
 //!
 //! ```text
 //! payload of a manifest record:
@@ -16,10 +15,10 @@
 //!        level     u8
 //!        number    u64
 //!        bytes     u64
-//!        birth     u128
+//!        unique_id u128
 //!        checksum  u64   of the whole file
 //!   …  removed blob files   u32 count, then u64 each
-//!   …  added blob files     u32 count, then number, bytes, birth and checksum each
+//!   …  added blob files     u32 count, then number, bytes, unique id and checksum each
 //! ```
 
 use holdfast_model::{LogIndex, Revision};

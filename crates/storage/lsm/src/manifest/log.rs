@@ -1,17 +1,16 @@
 //! The manifest file: an append-only log whose first record (the *base*) lists all files of the
-//! tree, and whose later records (*edits*) add and remove files. `birth` is a random id of the
-//! file.
+//! tree, and whose later records (*edits*) add and remove files.
 //!
 //! ```text
 //! header:
 //!   0  magic     8 bytes
 //!   8  version   u32
 //!  12  zero      u32
-//!  16  birth     u128
+//!  16  unique_id u128
 //! records from 32 on:
 //!   0  marker    u32    finds records after a damaged one
 //!   4  bytes     u32    of the payload
-//!   8  checksum  u64    xxh3 of `bytes` and the payload, seeded by birth id and record offset
+//!   8  checksum  u64    xxh3 of `bytes` and the payload, seeded by unique id and record offset
 //!  16  payload          (`edit.rs`)
 //! zeros up to the reserved length
 //! ```
@@ -24,7 +23,7 @@ use std::sync::Arc;
 
 use holdfast_env::{Disk, Entropy, File, OpenMode};
 
-use crate::checksum::{self, BirthId};
+use crate::checksum::{self, UniqueId};
 use crate::codec::{Decoder, Encode};
 use crate::error::{Error, Result};
 use crate::limits::MANIFEST_BYTES_MAX;
@@ -45,7 +44,7 @@ const RESERVE_BYTES: u64 = 64 << 10;
 pub(crate) struct ManifestLog {
     file: Arc<dyn File>,
     path: PathBuf,
-    birth: BirthId,
+    birth: UniqueId,
     /// Offset after the last record.
     end: u64,
     /// Length of the file, including preallocated space.
@@ -161,7 +160,7 @@ impl ManifestLog {
 }
 
 /// Encodes a manifest that holds only `base`.
-pub(crate) fn encode_manifest(base: &Edit, birth: BirthId) -> Vec<u8> {
+pub(crate) fn encode_manifest(base: &Edit, birth: UniqueId) -> Vec<u8> {
     assert!(base.is_base && base.removed.is_empty(), "a manifest begins with a base");
     let mut out = Vec::new();
     out.extend_from_slice(MAGIC);
@@ -173,7 +172,7 @@ pub(crate) fn encode_manifest(base: &Edit, birth: BirthId) -> Vec<u8> {
     out
 }
 
-fn encode_record(payload: &[u8], birth: BirthId, offset: u64) -> Vec<u8> {
+fn encode_record(payload: &[u8], birth: UniqueId, offset: u64) -> Vec<u8> {
     let mut covered = Vec::with_capacity(4 + payload.len());
     covered.put_u32(u32::try_from(payload.len()).expect("an edit is below 4 GiB"));
     covered.extend_from_slice(payload);
@@ -190,7 +189,7 @@ fn encode_record(payload: &[u8], birth: BirthId, offset: u64) -> Vec<u8> {
 pub(crate) struct ReadManifest {
     /// The base with all edits applied.
     pub(crate) base: Edit,
-    birth: BirthId,
+    birth: UniqueId,
     /// The end of the last good record.
     end: u64,
     /// The end of the first record.
@@ -204,8 +203,9 @@ pub(crate) fn read_manifest(bytes: &[u8], path: &Path) -> Result<ReadManifest> {
     if bytes.len() as u64 > MANIFEST_BYTES_MAX {
         return Err(Error::corrupt(path, 0, "manifest is too long"));
     }
-    let birth = decode_header(bytes)
-        .map_err(|what| newer(path, bytes).unwrap_or_else(|| Error::corrupt(path, 0, what)))?;
+    let birth = decode_header(bytes).map_err(|what| {
+        newer_format_error(path, bytes).unwrap_or_else(|| Error::corrupt(path, 0, what))
+    })?;
     let first = record_at(bytes, HEADER_BYTES, birth)
         .and_then(|(payload, end)| Some((Edit::decode(payload)?, end)))
         .filter(|(edit, _)| {
@@ -247,7 +247,7 @@ pub(crate) fn edits_of(bytes: &[u8]) -> Vec<(u64, u64, Edit)> {
 }
 
 /// Returns an error if a newer binary wrote the manifest.
-pub(crate) fn newer(path: &Path, bytes: &[u8]) -> Option<Error> {
+pub(crate) fn newer_format_error(path: &Path, bytes: &[u8]) -> Option<Error> {
     let rest = bytes.strip_prefix(MAGIC)?;
     let found = Decoder::new(rest).u32().filter(|found| *found > VERSION && is_version(*found))?;
     Some(Error::Newer { path: path.to_path_buf(), found, known: VERSION })
@@ -258,7 +258,7 @@ const fn is_version(number: u32) -> bool {
     number.count_ones() % 2 == 1
 }
 
-fn decode_header(bytes: &[u8]) -> std::result::Result<BirthId, &'static str> {
+fn decode_header(bytes: &[u8]) -> std::result::Result<UniqueId, &'static str> {
     let mut decoder = Decoder::new(bytes);
     if decoder.bytes(8) != Some(MAGIC) {
         return Err("manifest has a wrong magic number");
@@ -270,7 +270,7 @@ fn decode_header(bytes: &[u8]) -> std::result::Result<BirthId, &'static str> {
 }
 
 /// Returns the payload of the good record at `offset`, and the offset of the next one.
-fn record_at(bytes: &[u8], offset: usize, birth: BirthId) -> Option<(&[u8], usize)> {
+fn record_at(bytes: &[u8], offset: usize, birth: UniqueId) -> Option<(&[u8], usize)> {
     let mut decoder = Decoder::new(bytes.get(offset..)?);
     if decoder.u32()? != MARKER {
         return None;
@@ -286,7 +286,7 @@ fn record_at(bytes: &[u8], offset: usize, birth: BirthId) -> Option<(&[u8], usiz
 }
 
 /// Whether any good record begins after `offset`.
-fn has_record_after(bytes: &[u8], offset: usize, birth: BirthId) -> bool {
+fn has_record_after(bytes: &[u8], offset: usize, birth: UniqueId) -> bool {
     let marker = MARKER.to_le_bytes();
     let rest = bytes.get(offset + 1..).unwrap_or_default();
     rest.windows(marker.len())
@@ -353,7 +353,11 @@ mod tests {
         for version in [1_u32, 2, 4, 7, 8] {
             let mut whole = manifest(1);
             whole[8..12].copy_from_slice(&version.to_le_bytes());
-            assert_eq!(newer(path, &whole).is_some(), version > VERSION, "version {version}");
+            assert_eq!(
+                newer_format_error(path, &whole).is_some(),
+                version > VERSION,
+                "version {version}"
+            );
             for bit in 0..32 {
                 let mut bad = whole.clone();
                 bad[8 + bit / 8] ^= 1 << (bit % 8);

@@ -27,5 +27,5 @@ pub(crate) use current::decode as decode_current;
 pub(crate) use current::{read_current, write_current};
 pub(crate) use edit::{Edit, LeveledTable};
 pub(crate) use log::{
-    ManifestLog, edits_of, encode_manifest, newer as newer_manifest, read_manifest,
+    ManifestLog, edits_of, encode_manifest, newer_format_error as newer_manifest, read_manifest,
 };

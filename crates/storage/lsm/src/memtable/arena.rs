@@ -81,7 +81,7 @@ impl Drop for Chunk {
 /// Chunks of [`CHUNK_BYTES_MAX`] that wait for the next arena, and hash tables for the next index.
 #[derive(Debug)]
 pub(crate) struct ChunkPool {
-    pooled: Mutex<Pooled>,
+    pooled: Mutex<PooledMemory>,
     /// Memory that all memtables hold.
     used: Arc<AtomicU64>,
     /// The most bytes that `used` and the memory kept here may have together.
@@ -90,12 +90,12 @@ pub(crate) struct ChunkPool {
 
 /// The memory of a pool. The newest chunk is taken first, so unneeded ones gather at the front.
 #[derive(Debug, Default)]
-struct Pooled {
+struct PooledMemory {
     chunks: Vec<Chunk>,
     /// All zeros.
     tables: Vec<Chunk>,
     bytes: u64,
-    /// The fewest chunks since the last call of [`ChunkPool::free_unwanted`].
+    /// The fewest chunks since the last call of [`ChunkPool::trim_memory_pool`].
     chunks_min: usize,
     /// The same for tables.
     tables_min: usize,
@@ -132,7 +132,7 @@ impl ChunkPool {
         table.unwrap_or_else(|| Chunk::zeroed(bytes))
     }
 
-    fn available(&self, pooled: &Pooled) -> u64 {
+    fn available(&self, pooled: &PooledMemory) -> u64 {
         let used = self.used.load(Ordering::Relaxed).saturating_add(pooled.bytes);
         self.budget.saturating_sub(used)
     }

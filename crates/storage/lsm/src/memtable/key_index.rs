@@ -32,7 +32,7 @@ const GROWTH_LOG2: usize = 2;
 /// The first table is this many growth steps smaller than the expected keys need. The expectation
 /// is the key count of the previous memtable. A list that gets far fewer keys then takes little
 /// memory, and one that gets as many has to copy only a small part of them.
-const STEPS_SAVED: usize = 3;
+const INITIAL_STEPS_BELOW: usize = 3;
 /// Eighths of the slots that are taken when the next table is begun.
 const FULL_EIGHTHS: usize = 3;
 /// Nodes copied into the next table at every insert. If keys have up to two versions on average,
@@ -72,7 +72,7 @@ impl Deref for Slots {
 
 /// Progress in filling the next table, kept by the list's one writer.
 #[derive(Default)]
-pub(super) struct Growth {
+pub(super) struct ResizeProgress {
     is_active: bool,
     /// The first node that may be missing in that table.
     rest: NodeId,
@@ -84,7 +84,7 @@ impl KeyIndex {
     pub(super) fn expecting(keys: usize, pool: Arc<ChunkPool>) -> Self {
         let fits = |table: &usize| slots(*table) / 8 * FULL_EIGHTHS >= keys;
         let expected = (0..TABLES).find(fits).unwrap_or(TABLES - 1);
-        let current = AtomicUsize::new(expected.saturating_sub(STEPS_SAVED));
+        let current = AtomicUsize::new(expected.saturating_sub(INITIAL_STEPS_BELOW));
         Self {
             tables: [const { OnceLock::new() }; TABLES],
             pool,
@@ -128,10 +128,10 @@ impl KeyIndex {
     ///
     /// # Safety
     /// `node` must be a node of the list this index belongs to.
-    pub(super) unsafe fn put(&self, growth: &Growth, node: NodeRef<'_>) -> bool {
+    pub(super) unsafe fn put(&self, resize_progress: &ResizeProgress, node: NodeRef<'_>) -> bool {
         let current = self.current.load(Sync::Relaxed);
         let Some(table) = self.table(current) else { return false };
-        if growth.is_active
+        if resize_progress.is_active
             && let Some(next) = self.table(self.following(current))
         {
             // SAFETY: the caller's promise.
@@ -148,7 +148,7 @@ impl KeyIndex {
     /// `first` must be a node of the list this index belongs to.
     pub(super) unsafe fn reserve(
         &self,
-        growth: &mut Growth,
+        resize_progress: &mut ResizeProgress,
         (keys, nodes): (usize, usize),
         first: Option<NodeRef<'_>>,
     ) {
@@ -160,22 +160,22 @@ impl KeyIndex {
         }
         let following = self.following(current);
         let Some(next) = self.table(following) else { return };
-        if !growth.is_active {
-            *growth = Growth { is_active: true, rest: NodeId::of(first) };
+        if !resize_progress.is_active {
+            *resize_progress = ResizeProgress { is_active: true, rest: NodeId::of(first) };
         }
         // There are so many versions of so few keys that the rest must be copied at once.
         let is_full = keys >= slots(current) / 2;
         for _ in 0..if is_full { usize::MAX } else { FILL_PER_INSERT } {
             // SAFETY: nodes live as long as their list, and links lead to nodes of the same one.
-            let Some(node) = (unsafe { NodeRef::of(growth.rest) }) else {
+            let Some(node) = (unsafe { NodeRef::of(resize_progress.rest) }) else {
                 assert!(keys < next.len() / 2, "at most half of the slots are taken");
                 self.current.store(following, Sync::Release);
-                *growth = Growth::default();
+                *resize_progress = ResizeProgress::default();
                 return;
             };
             // SAFETY: as above.
             unsafe { put_into(next, node, false) };
-            growth.rest = NodeId::of(node.link(0).load());
+            resize_progress.rest = NodeId::of(node.link(0).load());
         }
     }
 

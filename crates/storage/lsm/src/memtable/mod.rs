@@ -2,23 +2,24 @@
 //! family) it has one skip list and the range tombstones.
 //!
 //! A memtable is *sealed* when it becomes immutable. Its *read point* is the revision and log index
-//! of its last batch. Its *gate* is the position up to which the journal (the write-ahead log) must
-//! be durable before it is flushed. The *watermark* is the oldest revision that must stay readable.
+//! of its last batch. The journal (the write-ahead log) must be durable up to that batch before the
+//! memtable is flushed. The *watermark* is the oldest revision that must stay readable.
 //!
-//! Owns: insertion of batches, the read point and gate of its content, its share of the budget.
+//! Owns: insertion of batches, the read point and journal position of its content, its share of the
+//! budget.
 //! Must never know: files, when it is flushed.
 //! Invariants:
 //! * A memtable is sealed only between batches, so it holds whole batches.
 //! * Memory is charged to the node's budget as it grows, and released after the last reader.
 
 mod arena;
+mod key_count;
 mod key_index;
 mod log;
 mod node;
 mod ranges;
 mod skiplist;
 mod tombstones;
-mod weights;
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,14 +28,14 @@ use std::sync::{Arc, OnceLock};
 use holdfast_env::sync::Mutex;
 
 pub(crate) use arena::ChunkPool;
+use key_count::CountBlockers;
 pub(crate) use node::Entry;
-use ranges::Ranges;
-pub(crate) use skiplist::{Cursor, Logged, SkipList};
+use ranges::RangeTombstones;
+pub(crate) use skiplist::{Cursor, InsertionCursor, SkipList};
 use tombstones::Tombstones;
-use weights::CountObstacles;
 
-use crate::early::FULL_WEIGHT;
-use crate::replay::Lookups;
+use crate::early::LEVEL0_FULL_WEIGHT;
+use crate::replay::ReplayLookups;
 use crate::shared::Shared;
 use crate::table::key_hash;
 use crate::tombstone::{RangeTombstone, Stamp};
@@ -42,10 +43,10 @@ use crate::types::{Batch, Family, ReadPoint, Record};
 
 /// Range tombstones of a family at which a memtable is sealed. Overlapping ones are cut into
 /// fragments, and an insert copies up to twice as many fragments.
-const RANGES_MAX: usize = 1_024;
+const RANGE_TOMBSTONES_MAX: usize = 1_024;
 /// The same for the family of client data, which keeps old versions of keys, and where the number
 /// of fragments grows quadratically.
-const VERSIONED_RANGES_MAX: usize = 128;
+const DATA_RANGE_TOMBSTONES_MAX: usize = 128;
 
 /// Deletions that make a memtable worth a flush.
 const DELETIONS_MIN: u64 = 1_024;
@@ -53,19 +54,19 @@ const DELETIONS_MIN: u64 = 1_024;
 const DELETED_BYTES_MIN: u64 = 4 << 20;
 /// Batches of at least this many deletions are counted separately. If single keys are deleted all
 /// the time, the last deletion is always recent, but earlier bulk deletions are not.
-const BULK_MIN: u64 = 16;
+const BULK_DELETIONS_MIN: u64 = 16;
 /// A range tombstone counts as this many deletions.
-const RANGE_DELETIONS: u64 = 64;
+const DELETIONS_PER_RANGE_TOMBSTONE: u64 = 64;
 
 /// A count of deletions of one kind.
 #[derive(Default)]
-struct Deletions {
+struct DeletionCounter {
     amount: AtomicU64,
     /// The newest revision when the last of them was inserted.
     newest: AtomicU64,
 }
 
-impl Deletions {
+impl DeletionCounter {
     fn count(&self, amount: u64, point: ReadPoint) {
         self.amount.fetch_add(amount, Ordering::Relaxed);
         self.newest.store(point.revision.0, Ordering::Relaxed);
@@ -83,7 +84,7 @@ impl Deletions {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct MemtableEnd {
     pub(crate) point: ReadPoint,
-    pub(crate) gate: u64,
+    pub(crate) journal_position: u64,
 }
 
 /// Operations whose index slots and list positions are prefetched before the first of them is
@@ -96,20 +97,20 @@ const QUIET_ENTRIES: u64 = 50;
 
 /// Number of *hits*, reads that found data here, from which a memtable counts as read. Only then
 /// does its flush add the client data to the block cache.
-const HITS_READ: u64 = 32;
+const HITS_UNTIL_READ: u64 = 32;
 
-/// Reads that a memtable has served, up to [`HITS_READ`]. Readers on all cores write here at first,
-/// so nothing else may share these cache lines.
+/// Reads that a memtable has served, up to [`HITS_UNTIL_READ`]. Readers on all cores write here at
+/// first, so nothing else may share these cache lines.
 #[derive(Default)]
 #[repr(align(128))]
-struct Hits(AtomicU64);
+struct HitCounter(AtomicU64);
 
-impl Hits {
+impl HitCounter {
     /// Counts roughly: of two counts at the same moment one may be lost.
     #[inline]
     fn count(&self) {
         let hits = self.0.load(Ordering::Relaxed);
-        if hits < HITS_READ {
+        if hits < HITS_UNTIL_READ {
             self.0.store(hits + 1, Ordering::Relaxed);
         }
     }
@@ -121,23 +122,23 @@ pub(crate) struct Memtable {
     /// records of only one family.
     lists: [OnceLock<Arc<SkipList>>; Family::COUNT],
     /// The range tombstones of each family.
-    ranges: [Ranges; Family::COUNT],
+    range_tombstones: [RangeTombstones; Family::COUNT],
     /// Deletions of client data.
-    deletions: Deletions,
-    /// Deletions of any family that came in batches of at least `BULK_MIN`.
-    bulk_deletions: Deletions,
+    deletions: DeletionCounter,
+    /// Deletions of any family that came in batches of at least `BULK_DELETIONS_MIN`.
+    bulk_deletions: DeletionCounter,
     /// Counts of its tombstones, and of the steps that scans take over them.
     tombstones: Tombstones,
     /// Counts of the table lookups that a replay of its writes would repeat after a crash.
-    lookups: Lookups,
-    hits: Hits,
+    lookups: ReplayLookups,
+    hits: HitCounter,
     /// Reasons why keys cannot be counted without a scan.
-    count_obstacles: CountObstacles,
+    count_blockers: CountBlockers,
     end: Mutex<MemtableEnd>,
     /// The last log entry at the last call of [`Memtable::is_quiet`].
     last_checked_index: AtomicU64,
     /// The share that its table will contribute to the threshold for compacting level 0.
-    weight: AtomicU64,
+    level0_weight: AtomicU64,
     /// Bytes charged to the node's memtable budget so far.
     charged: Mutex<u64>,
     shared: Arc<Shared>,
@@ -155,16 +156,16 @@ impl Memtable {
         };
         Self {
             lists: std::array::from_fn(list),
-            ranges: Default::default(),
-            deletions: Deletions::default(),
-            bulk_deletions: Deletions::default(),
+            range_tombstones: Default::default(),
+            deletions: DeletionCounter::default(),
+            bulk_deletions: DeletionCounter::default(),
             tombstones: Tombstones::after(before),
-            lookups: Lookups::default(),
-            hits: Hits::default(),
-            count_obstacles: CountObstacles::default(),
+            lookups: ReplayLookups::default(),
+            hits: HitCounter::default(),
+            count_blockers: CountBlockers::default(),
             end: Mutex::new(end),
             last_checked_index: AtomicU64::new(0),
-            weight: AtomicU64::new(FULL_WEIGHT),
+            level0_weight: AtomicU64::new(LEVEL0_FULL_WEIGHT),
             charged: Mutex::new(0),
             shared,
         }
@@ -195,7 +196,7 @@ impl Memtable {
             }
             for (o, hash) in now.iter().zip(hashes) {
                 if family.keeps_versions() && o.existed.is_none() {
-                    self.count_obstacles.note_unweighted();
+                    self.count_blockers.note_unknown_delta();
                 }
                 let value = o.value.as_ref();
                 let is_twice = writer.insert(&o.key, hash, o.seq, o.ordinal, value, o.existed);
@@ -207,7 +208,7 @@ impl Memtable {
             operations = later;
         }
         for (family, tombstone) in batch.range_tombstones() {
-            self.ranges[family.index()].insert(tombstone);
+            self.range_tombstones[family.index()].insert(tombstone);
         }
         self.tombstones.count(batch);
         self.count_deletions(batch, end.point);
@@ -218,8 +219,8 @@ impl Memtable {
     fn count_deletions(&self, batch: &Batch, point: ReadPoint) {
         let single = batch.operations().iter().filter(|o| o.value.is_none());
         let amount = single.clone().count() as u64;
-        let amount = amount + RANGE_DELETIONS * batch.range_tombstones().len() as u64;
-        if amount >= BULK_MIN {
+        let amount = amount + DELETIONS_PER_RANGE_TOMBSTONE * batch.range_tombstones().len() as u64;
+        if amount >= BULK_DELETIONS_MIN {
             self.bulk_deletions.count(amount, point);
         }
         let of_data = single.filter(|o| o.family.keeps_versions()).count() as u64;
@@ -239,22 +240,22 @@ impl Memtable {
 
     /// Memory held, bytes.
     pub(crate) fn bytes(&self) -> u64 {
-        let ranges = self.ranges.iter().map(|r| r.bytes() as u64).sum::<u64>();
+        let range_tombstones = self.range_tombstones.iter().map(|r| r.bytes() as u64).sum::<u64>();
         let lists = self.lists.iter().filter_map(OnceLock::get);
-        lists.map(|l| l.bytes() as u64).sum::<u64>() + ranges
+        lists.map(|l| l.bytes() as u64).sum::<u64>() + range_tombstones
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         let mut lists = self.lists.iter().filter_map(OnceLock::get);
-        lists.all(|l| l.is_empty()) && self.ranges.iter().all(Ranges::is_empty)
+        lists.all(|l| l.is_empty()) && self.range_tombstones.iter().all(RangeTombstones::is_empty)
     }
 
     /// Whether it holds so many range tombstones that it should be sealed.
-    pub(crate) fn is_full_of_ranges(&self) -> bool {
+    pub(crate) fn is_full_of_range_tombstones(&self) -> bool {
         let is_full = |family: &Family| {
             let latest_only = !family.keeps_versions();
-            let max = if latest_only { RANGES_MAX } else { VERSIONED_RANGES_MAX };
-            self.ranges[family.index()].len() >= max
+            let max = if latest_only { RANGE_TOMBSTONES_MAX } else { DATA_RANGE_TOMBSTONES_MAX };
+            self.range_tombstones[family.index()].len() >= max
         };
         Family::ALL.iter().any(is_full)
     }
@@ -274,26 +275,39 @@ impl Memtable {
     /// Returns the newest range tombstone over `key` with at most this sequence number.
     #[inline]
     pub(crate) fn covering(&self, family: Family, key: &[u8], seq_max: u64) -> Option<Stamp> {
-        self.ranges[family.index()].covering(key, seq_max)
+        self.range_tombstones[family.index()].covering(key, seq_max)
     }
 
     /// Returns the range tombstones a flush needs: all of the data, else the newest over every key.
     pub(crate) fn range_tombstones(&self, family: Family) -> Vec<RangeTombstone> {
-        let ranges = &self.ranges[family.index()];
-        if family.keeps_versions() { ranges.logged(0, u64::MAX) } else { ranges.latest() }
+        let range_tombstones = &self.range_tombstones[family.index()];
+        if family.keeps_versions() {
+            range_tombstones.logged(0, u64::MAX)
+        } else {
+            range_tombstones.latest()
+        }
     }
 
     /// Returns the range tombstones that readers at `seq_max` need.
-    pub(crate) fn visible_ranges(&self, family: Family, seq_max: u64) -> Vec<RangeTombstone> {
-        self.ranges[family.index()].visible(seq_max)
+    pub(crate) fn visible_range_tombstones(
+        &self,
+        family: Family,
+        seq_max: u64,
+    ) -> Vec<RangeTombstone> {
+        self.range_tombstones[family.index()].visible(seq_max)
     }
 
     /// Returns the range tombstones with these sequence numbers, both included, in insertion order.
-    pub(crate) fn logged_ranges(&self, family: Family, min: u64, max: u64) -> Vec<RangeTombstone> {
-        self.ranges[family.index()].logged(min, max)
+    pub(crate) fn range_tombstones_between(
+        &self,
+        family: Family,
+        min: u64,
+        max: u64,
+    ) -> Vec<RangeTombstone> {
+        self.range_tombstones[family.index()].logged(min, max)
     }
 
-    pub(crate) fn lookups(&self) -> &Lookups {
+    pub(crate) fn lookups(&self) -> &ReplayLookups {
         &self.lookups
     }
 
@@ -341,16 +355,16 @@ impl Memtable {
     /// Whether reads have found data here, which does not happen during a bulk load, or while the
     /// row cache serves all reads.
     pub(crate) fn is_read(&self) -> bool {
-        self.hits.0.load(Ordering::Relaxed) >= HITS_READ
+        self.hits.0.load(Ordering::Relaxed) >= HITS_UNTIL_READ
     }
 
     /// Returns the weight that its table will have in level 0: see `early.rs`.
-    pub(crate) fn weight(&self) -> u64 {
-        self.weight.load(Ordering::Relaxed)
+    pub(crate) fn level0_weight(&self) -> u64 {
+        self.level0_weight.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn set_weight(&self, weight: u64) {
-        self.weight.store(weight, Ordering::Relaxed);
+    pub(crate) fn set_level0_weight(&self, level0_weight: u64) {
+        self.level0_weight.store(level0_weight, Ordering::Relaxed);
     }
 
     /// Whether hardly anything was written since the last call, or the start of the log.
@@ -362,7 +376,7 @@ impl Memtable {
 
     /// Returns the entries of `family` with these sequence numbers, both included, in
     /// insertion order.
-    pub(crate) fn logged(&self, family: Family, seq_min: u64, seq_max: u64) -> Logged {
+    pub(crate) fn logged(&self, family: Family, seq_min: u64, seq_max: u64) -> InsertionCursor {
         self.list(family).logged(seq_min, seq_max)
     }
 

@@ -36,7 +36,7 @@ use holdfast_env::sync::{AtomicPtr, Ordering as Sync};
 use crate::limits::VALUE_COPIED_BYTES_MAX;
 use crate::memtable::arena::{ALIGN, Arena, ChunkPool};
 use crate::prefetch::prefetch;
-use crate::table::weight;
+use crate::table::count_delta;
 
 /// Length of a line of the CPU cache.
 const LINE_BYTES: usize = 64;
@@ -76,8 +76,8 @@ pub(crate) struct Entry<'a> {
 impl Entry<'_> {
     /// Returns +1 for a creation, −1 for a deletion and 0 otherwise.
     #[inline]
-    pub(crate) fn weight(&self) -> i32 {
-        weight(!matches!(self.value, Value::Tombstone), self.existed)
+    pub(crate) fn count_delta(&self) -> i32 {
+        count_delta(!matches!(self.value, Value::Tombstone), self.existed)
     }
 }
 

@@ -1,8 +1,8 @@
 //! The range tombstones of a memtable: deletions of whole key intervals.
 //!
 //! There are few of them, and usually none: then a read costs one load. Readers of the newest state
-//! use a list of non-overlapping fragments (*pieces*) that is replaced as a whole. Readers of an
-//! older state are rare; they search the log of inserted tombstones.
+//! use a list of non-overlapping fragments that is replaced as a whole. Readers of an older state
+//! are rare; they search the log of inserted tombstones.
 //!
 //! A `Stamp` dates a change: its sequence number, and its *ordinal* among the changes with that
 //! number.
@@ -18,25 +18,25 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use arc_swap::ArcSwapOption;
 use holdfast_env::lock::Mutex;
 
-use crate::tombstone::{Fragments, RangeTombstone, Stamp};
+use crate::tombstone::{FragmentedTombstones, RangeTombstone, Stamp};
 
 /// The range tombstones of one column family in a memtable.
 #[derive(Default)]
-pub(super) struct Ranges {
+pub(super) struct RangeTombstones {
     /// The fragments, each with the stamp of the newest tombstone that covers it.
-    latest: ArcSwapOption<Fragments>,
+    latest: ArcSwapOption<FragmentedTombstones>,
     // Held for memory operations only; most readers never take it.
     log: Mutex<Vec<RangeTombstone>>,
     count: AtomicUsize,
     bytes: AtomicUsize,
 }
 
-impl Ranges {
+impl RangeTombstones {
     pub(super) fn insert(&self, tombstone: &RangeTombstone) {
-        let mut pieces =
-            self.latest.load().as_ref().map_or_else(Vec::new, |latest| latest.pieces().to_vec());
-        pieces.push(tombstone.clone());
-        let latest = Fragments::of(pieces, u64::MAX);
+        let mut fragments =
+            self.latest.load().as_ref().map_or_else(Vec::new, |latest| latest.fragments().to_vec());
+        fragments.push(tombstone.clone());
+        let latest = FragmentedTombstones::of(fragments, u64::MAX);
         let mut log = self.log.lock();
         log.push(tombstone.clone());
         let bytes = self.bytes.load(Ordering::Relaxed) + 2 * tombstone.bytes();
@@ -80,7 +80,7 @@ impl Ranges {
     /// Returns the fragments of the newest state. They suffice for a column family that keeps no
     /// old versions.
     pub(super) fn latest(&self) -> Vec<RangeTombstone> {
-        self.latest.load().as_ref().map_or_else(Vec::new, |latest| latest.pieces().to_vec())
+        self.latest.load().as_ref().map_or_else(Vec::new, |latest| latest.fragments().to_vec())
     }
 
     /// Returns the tombstones with sequence numbers in `seq_min..=seq_max`, in insertion order.
@@ -95,7 +95,7 @@ impl Ranges {
     /// Returns the tombstones that readers at `seq_max` need, fragmented or not.
     pub(super) fn visible(&self, seq_max: u64) -> Vec<RangeTombstone> {
         let latest = self.latest();
-        if latest.iter().all(|piece| piece.seq <= seq_max) {
+        if latest.iter().all(|fragment| fragment.seq <= seq_max) {
             latest
         } else {
             self.logged(0, seq_max)
@@ -116,17 +116,17 @@ mod tests {
 
     #[test]
     fn reader_of_an_older_state_finds_the_tombstone_a_newer_one_lies_over() {
-        let ranges = Ranges::default();
-        assert_eq!(ranges.covering(b"b", 100), None);
-        ranges.insert(&tombstone("a", "c", 3));
-        ranges.insert(&tombstone("a", "z", 7));
-        assert_eq!(ranges.covering(b"b", 9), Some((7, 0)));
-        assert_eq!(ranges.covering(b"b", 6), Some((3, 0)));
-        assert_eq!(ranges.covering(b"d", 6), None);
-        assert_eq!(ranges.covering(b"b", 2), None);
-        assert_eq!(ranges.latest().len(), 1, "pieces that tell the same are one");
-        let older = Fragments::of(ranges.visible(6), 6);
+        let range_tombstones = RangeTombstones::default();
+        assert_eq!(range_tombstones.covering(b"b", 100), None);
+        range_tombstones.insert(&tombstone("a", "c", 3));
+        range_tombstones.insert(&tombstone("a", "z", 7));
+        assert_eq!(range_tombstones.covering(b"b", 9), Some((7, 0)));
+        assert_eq!(range_tombstones.covering(b"b", 6), Some((3, 0)));
+        assert_eq!(range_tombstones.covering(b"d", 6), None);
+        assert_eq!(range_tombstones.covering(b"b", 2), None);
+        assert_eq!(range_tombstones.latest().len(), 1, "pieces that tell the same are one");
+        let older = FragmentedTombstones::of(range_tombstones.visible(6), 6);
         assert!(older.hides(b"b", (2, 0), 6) && !older.hides(b"d", (2, 0), 6));
-        assert_eq!(ranges.logged(4, 9), [tombstone("a", "z", 7)]);
+        assert_eq!(range_tombstones.logged(4, 9), [tombstone("a", "z", 7)]);
     }
 }

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use holdfast_env::sync::{AtomicBool, AtomicUsize, Mutex, MutexGuard, Ordering as Sync};
 
 use crate::memtable::arena::ChunkPool;
-use crate::memtable::key_index::{Growth, KeyIndex};
+use crate::memtable::key_index::{KeyIndex, ResizeProgress};
 use crate::memtable::log::NodeLog;
 use crate::memtable::node::{Entry, Link, NodeId, NodeRef, Nodes, Prefix, Target};
 
@@ -41,7 +41,7 @@ const COLD_FROM_NODES: usize = 256;
 const SEARCH_LINES: usize = 2;
 const RECORD_LINES: usize = 5;
 /// Nodes that are prefetched ahead of a reader that follows the insertion order.
-const LOGGED_AHEAD: usize = 8;
+const INSERTIONS_AHEAD: usize = 8;
 
 /// A skip list. See the module's invariants.
 pub(crate) struct SkipList {
@@ -89,9 +89,9 @@ struct Inner {
     /// All nodes in insertion order.
     log: NodeLog,
     /// The nodes that create or delete their keys.
-    weighted: NodeLog,
+    count_changes: NodeLog,
     /// Progress in filling the next larger hash table of the index.
-    growth: Growth,
+    resize_progress: ResizeProgress,
 }
 
 impl SkipList {
@@ -105,8 +105,8 @@ impl SkipList {
             fingers: vec![Finger::default()],
             last: 0,
             log: NodeLog::default(),
-            weighted: NodeLog::default(),
-            growth: Growth::default(),
+            count_changes: NodeLog::default(),
+            resize_progress: ResizeProgress::default(),
         };
         Self {
             head: Default::default(),
@@ -179,22 +179,22 @@ impl SkipList {
     ///
     /// Cost: reads those entries alone if insertion followed the sequence numbers, otherwise all.
     /// Blocks the writer while their addresses are copied.
-    pub(crate) fn logged(self: &Arc<Self>, seq_min: u64, seq_max: u64) -> Logged {
+    pub(crate) fn logged(self: &Arc<Self>, seq_min: u64, seq_max: u64) -> InsertionCursor {
         // SAFETY: logged nodes are nodes of this list, which outlives this call.
         let nodes = unsafe { self.inner.lock().log.between(seq_min, seq_max) };
-        Logged { _list: self.clone(), nodes, at: 0 }
+        InsertionCursor { _list: self.clone(), nodes, at: 0 }
     }
 
     /// Returns the number of entries that create or delete their keys.
-    pub(crate) fn weighted_len(&self) -> usize {
-        self.inner.lock().weighted.len()
+    pub(crate) fn count_changes_len(&self) -> usize {
+        self.inner.lock().count_changes.len()
     }
 
     /// Like [`SkipList::logged`], for the entries up to `seq_max` that create or delete their keys.
-    pub(crate) fn weighted(self: &Arc<Self>, seq_max: u64) -> Logged {
+    pub(crate) fn count_changes(self: &Arc<Self>, seq_max: u64) -> InsertionCursor {
         // SAFETY: logged nodes are nodes of this list, which outlives this call.
-        let nodes = unsafe { self.inner.lock().weighted.between(0, seq_max) };
-        Logged { _list: self.clone(), nodes, at: 0 }
+        let nodes = unsafe { self.inner.lock().count_changes.between(0, seq_max) };
+        InsertionCursor { _list: self.clone(), nodes, at: 0 }
     }
 
     fn link<'a>(&'a self, node: Option<NodeRef<'a>>, level: usize) -> &'a Link {
@@ -344,10 +344,10 @@ impl Writer<'_> {
         }
         self.inner.log.push(id, seq);
         if existed.is_some_and(|existed| existed != value.is_some()) {
-            self.inner.weighted.push(id, seq);
+            self.inner.count_changes.push(id, seq);
         }
         // SAFETY: the node belongs to this list.
-        let is_new = unsafe { list.index.put(&self.inner.growth, node) };
+        let is_new = unsafe { list.index.put(&self.inner.resize_progress, node) };
         // The next version of a key goes before this one, so the finger stays in front of a key
         // that is overwritten. Every batch overwrites the applied position, and most a session.
         if is_new {
@@ -365,7 +365,7 @@ impl Writer<'_> {
         let first = list.head[0].load();
         let counts = (list.keys(), self.inner.log.len());
         // SAFETY: it is a node of the list the index belongs to.
-        unsafe { list.index.reserve(&mut self.inner.growth, counts, first) };
+        unsafe { list.index.reserve(&mut self.inner.resize_progress, counts, first) };
     }
 
     /// Makes `last` a finger whose splice holds the predecessors of `target` below `height`.
@@ -438,7 +438,7 @@ impl Writer<'_> {
 impl Inner {
     /// Memory held, bytes.
     fn bytes(&self) -> usize {
-        let logs = self.log.bytes() + self.weighted.bytes();
+        let logs = self.log.bytes() + self.count_changes.bytes();
         self.nodes.bytes() + logs + self.fingers.capacity() * size_of::<Finger>()
     }
 
@@ -553,14 +553,14 @@ impl Cursor {
 }
 
 /// Entries in the order they were inserted.
-pub(crate) struct Logged {
+pub(crate) struct InsertionCursor {
     /// Keeps the nodes alive.
     _list: Arc<SkipList>,
     nodes: Vec<NodeId>,
     at: usize,
 }
 
-impl Logged {
+impl InsertionCursor {
     /// Returns the current entry; `None` past the end.
     #[inline]
     pub(crate) fn entry(&self) -> Option<Entry<'_>> {
@@ -573,7 +573,7 @@ impl Logged {
     #[inline]
     pub(crate) fn next(&mut self) {
         self.at += 1;
-        if let Some(ahead) = self.nodes.get(self.at + LOGGED_AHEAD) {
+        if let Some(ahead) = self.nodes.get(self.at + INSERTIONS_AHEAD) {
             ahead.prefetch_lines(SEARCH_LINES);
         }
     }

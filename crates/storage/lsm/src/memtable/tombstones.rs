@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::memtable::{BULK_MIN, DELETIONS_MIN, Memtable};
+use crate::memtable::{BULK_DELETIONS_MIN, DELETIONS_MIN, Memtable};
 use crate::types::{Batch, Family};
 
 /// Counts of the tombstones of a memtable that scans may have to step over.
@@ -22,8 +22,9 @@ impl Tombstones {
     /// flushed, their keys look live in the tables and cut the gap into pieces.
     pub(super) fn after(before: Option<&Memtable>) -> Self {
         let before = before.map_or(0, |before| before.tombstones.written.load(Ordering::Relaxed));
-        // `DELETIONS_MIN` is the normal threshold, and `BULK_MIN` is much lower.
-        let flush_threshold = if before >= DELETIONS_MIN { BULK_MIN } else { DELETIONS_MIN };
+        // `DELETIONS_MIN` is the normal threshold, and `BULK_DELETIONS_MIN` is much lower.
+        let flush_threshold =
+            if before >= DELETIONS_MIN { BULK_DELETIONS_MIN } else { DELETIONS_MIN };
         Self { written: AtomicU64::new(0), flush_threshold, steps: AtomicU64::new(0) }
     }
 

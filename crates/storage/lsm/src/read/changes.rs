@@ -11,7 +11,7 @@ use holdfast_model::Revision;
 
 use crate::error::Result;
 use crate::read::source::Source;
-use crate::table::Stored;
+use crate::table::StoredValue;
 use crate::tombstone::RangeTombstone;
 use crate::types::{Change, Changes, RangeDeletion};
 
@@ -20,21 +20,21 @@ const CHANGE_OVERHEAD_BYTES: usize = 128;
 /// Values from this size on share the memory they were read into, bytes.
 const SHARE_BYTES_MIN: usize = 4 * 1024;
 
-/// Collects the changes that `sources` hold of revisions in `(since, upto]`. `ranges` are the range
-/// tombstones of these revisions.
+/// Collects the changes that `sources` hold of revisions in `(since, upto]`. `range_tombstones` are
+/// those of these revisions.
 ///
 /// Tables are in key order, so every source is read to its end. Memory stays bounded because the
 /// newest revisions are dropped whenever more than `bytes_max` is held. At least one revision is
 /// kept whatever its size, unless it has more than `count_max` changes.
 pub(crate) fn collect_changes(
     sources: Vec<Source>,
-    ranges: Vec<RangeTombstone>,
+    range_tombstones: Vec<RangeTombstone>,
     since: Revision,
     upto: Revision,
     bytes_max: usize,
     count_max: usize,
 ) -> Result<Changes> {
-    let mut collected = Collected { upto: upto.0, count_max, ..Collected::default() };
+    let mut collected = ChangeCollector { upto: upto.0, count_max, ..ChangeCollector::default() };
     // Oldest source first: once memory is full, newer revisions are skipped without a copy.
     for mut source in sources.into_iter().rev() {
         while source.is_valid() {
@@ -55,17 +55,17 @@ pub(crate) fn collect_changes(
             changes.append(&mut revision);
         }
     }
-    let range_deletions = join(ranges, collected.upto);
+    let range_deletions = join(range_tombstones, collected.upto);
     Ok(Changes { changes, range_deletions, complete_to: Revision(collected.upto) })
 }
 
-/// Joins pieces of range tombstones, as tables store them, into deletions of revisions up
-/// to `upto`.
-fn join(mut pieces: Vec<RangeTombstone>, upto: u64) -> Vec<RangeDeletion> {
-    pieces.retain(|piece| piece.seq <= upto);
-    pieces.sort_unstable_by(|a, b| (a.stamp(), &a.start).cmp(&(b.stamp(), &b.start)));
-    let mut joined: Vec<RangeDeletion> = Vec::with_capacity(pieces.len());
-    for RangeTombstone { start, end, seq, ordinal } in pieces {
+/// Joins fragments of range tombstones, as tables store them, into deletions of revisions up to
+/// `upto`.
+fn join(mut fragments: Vec<RangeTombstone>, upto: u64) -> Vec<RangeDeletion> {
+    fragments.retain(|fragment| fragment.seq <= upto);
+    fragments.sort_unstable_by(|a, b| (a.stamp(), &a.start).cmp(&(b.stamp(), &b.start)));
+    let mut joined: Vec<RangeDeletion> = Vec::with_capacity(fragments.len());
+    for RangeTombstone { start, end, seq, ordinal } in fragments {
         let revision = Revision(seq);
         match joined.last_mut() {
             Some(last)
@@ -80,7 +80,7 @@ fn join(mut pieces: Vec<RangeTombstone>, upto: u64) -> Vec<RangeDeletion> {
 }
 
 #[derive(Default)]
-struct Collected {
+struct ChangeCollector {
     /// The changes of each revision, in the order in which they were found.
     revisions: BTreeMap<u64, Vec<Change>>,
     bytes: usize,
@@ -88,7 +88,7 @@ struct Collected {
     count_max: usize,
 }
 
-impl Collected {
+impl ChangeCollector {
     fn add(&mut self, source: &Source, bytes_max: usize) -> Result<()> {
         let key = Bytes::copy_from_slice(source.key());
         let value = owned_value(source)?;
@@ -120,7 +120,7 @@ impl Collected {
 /// Returns the value; a small one is copied, so that it does not keep a whole block in memory.
 pub(super) fn owned_value(source: &Source) -> Result<Option<Bytes>> {
     match source.stored()? {
-        Stored::Inline(value) if value.len() < SHARE_BYTES_MIN => {
+        StoredValue::Inline(value) if value.len() < SHARE_BYTES_MIN => {
             Ok(Some(Bytes::copy_from_slice(value)))
         }
         _ => source.value_bytes(),

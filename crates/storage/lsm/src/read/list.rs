@@ -9,33 +9,33 @@ use bytes::{Bytes, BytesMut};
 
 use crate::error::Result;
 use crate::read::source::Source;
-use crate::rows::RowSet;
+use crate::rows::RowCacheId;
 use crate::shared::Shared;
-use crate::table::{Stored, key_hash};
+use crate::table::{StoredValue, key_hash};
 use crate::types::Family;
 
 /// Size of the buffers that keys share, bytes.
 const BUFFER_BYTES: usize = 4 << 10;
 
 /// The state of a scan that [`Engine::list`](crate::Engine::list) has begun.
-pub(crate) struct List {
+pub(crate) struct ListScan {
     shared: Arc<Shared>,
     /// The id under which the row cache holds this engine's records.
-    rows: RowSet,
+    row_cache_id: RowCacheId,
     /// Unused memory for keys; an allocation for each would cost more than finding it.
     buffer: BytesMut,
 }
 
-impl List {
-    pub(crate) fn new(shared: Arc<Shared>, rows: RowSet) -> Self {
-        Self { shared, rows, buffer: BytesMut::new() }
+impl ListScan {
+    pub(crate) fn new(shared: Arc<Shared>, row_cache_id: RowCacheId) -> Self {
+        Self { shared, row_cache_id, buffer: BytesMut::new() }
     }
 
     /// Returns the key and the value of a source's record; `None` for a tombstone.
     #[inline]
     pub(super) fn take(&mut self, source: &Source) -> Result<Option<(Bytes, Bytes)>> {
         let value = match source.stored()? {
-            Stored::Tombstone => None,
+            StoredValue::Tombstone => None,
             _ => self.row(source).map_or_else(|| source.value_bytes(), |value| Ok(Some(value)))?,
         };
         Ok(value.map(|value| (self.copy(source.key()), value)))
@@ -46,7 +46,12 @@ impl List {
     fn row(&self, source: &Source) -> Option<Bytes> {
         let source = source.table().filter(|table| table.is_outline())?;
         let (key, seq) = (source.key(), source.seq());
-        let row = self.shared.rows().get(self.rows, key, key_hash(Family::Data, key), seq)?;
+        let row = self.shared.row_cache().get(
+            self.row_cache_id,
+            key,
+            key_hash(Family::Data, key),
+            seq,
+        )?;
         (row.seq == seq).then_some(row.value)
     }
 

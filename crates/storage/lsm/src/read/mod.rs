@@ -2,8 +2,7 @@
 //! revisions, and the versions of keys.
 //!
 //! A `Source` is a sorted iterator over a memtable, a table or a level, and `Merge` combines
-//! several. A `List` is a scan that skips old versions by reading each table's summary of its
-//! newest records.
+//! several. A `ListScan` skips old versions by reading each table's summary of its newest records.
 
 mod changes;
 mod count;
@@ -18,7 +17,7 @@ mod versions;
 
 pub(crate) use changes::collect_changes;
 pub(crate) use count::count_keys;
-pub(crate) use list::List;
+pub(crate) use list::ListScan;
 pub(crate) use merge::Merge;
 pub(crate) use multi::get_many;
 pub(crate) use sample::sample_keys;

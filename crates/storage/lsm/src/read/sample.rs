@@ -7,17 +7,17 @@ use bytes::Bytes;
 
 use crate::error::Result;
 use crate::memtable::{Entry, Memtable};
-use crate::table::{BlockWalk, ReadMode, Stored, Table};
+use crate::table::{BlockCursor, ReadMode, StoredValue, Table};
 use crate::tree::TreeState;
 use crate::types::Family;
 
 /// Memtables are left out if their size is below that of the tables divided by this, because
 /// sampling a memtable means reading all of it.
-const MEMTABLE_SHARE: u64 = 8;
+const MEMTABLE_DIVISOR: u64 = 8;
 
 /// Distributes `count` evenly spaced sample positions over consecutive pieces (tables, blocks or
 /// records) that have `total` bytes together.
-struct Spread {
+struct EvenSampler {
     count: u128,
     total: u128,
     /// Bytes of the pieces so far, and the number of positions in them.
@@ -25,7 +25,7 @@ struct Spread {
     taken: u128,
 }
 
-impl Spread {
+impl EvenSampler {
     fn new(count: usize, total: u64) -> Self {
         Self { count: count as u128, total: u128::from(total.max(1)), passed: 0, taken: 0 }
     }
@@ -43,13 +43,13 @@ impl Spread {
 pub(crate) fn sample_keys(state: &TreeState, count: usize) -> Result<Vec<Bytes>> {
     let in_files: u64 = state.version.tables().map(|table| table_bytes(table)).sum();
     let memtable_total: u64 = state.memtables().map(|memtable| memtable.bytes()).sum();
-    let memtables = state.memtables().filter(|_| memtable_total >= in_files / MEMTABLE_SHARE);
+    let memtables = state.memtables().filter(|_| memtable_total >= in_files / MEMTABLE_DIVISOR);
     let memtables: Vec<_> = memtables.map(|m| (m, memtable_bytes(m))).collect();
     let in_memory: u64 = memtables.iter().map(|(_, bytes)| bytes).sum();
-    let mut spread = Spread::new(count, in_files + in_memory);
+    let mut spread = EvenSampler::new(count, in_files + in_memory);
     let mut keys = Vec::new();
     for (memtable, bytes) in memtables {
-        let mut within = Spread::new(spread.take(bytes), bytes);
+        let mut within = EvenSampler::new(spread.take(bytes), bytes);
         visit(memtable, |entry| {
             let copies = within.take(entry_bytes(entry));
             keys.extend((0..copies).map(|_| Bytes::copy_from_slice(entry.key)));
@@ -91,12 +91,12 @@ fn sample_table(table: &Table, count: usize, keys: &mut Vec<Bytes>) -> Result<()
         return Ok(());
     }
     let blocks = table.blocks(Family::Data);
-    let mut spread = Spread::new(count, blocks.len() as u64);
+    let mut spread = EvenSampler::new(count, blocks.len() as u64);
     for number in blocks {
         let count = spread.take(1);
         if count > 0 {
             let records = block_records(table, number)?;
-            let mut within = Spread::new(count, records.iter().map(|(_, bytes)| bytes).sum());
+            let mut within = EvenSampler::new(count, records.iter().map(|(_, bytes)| bytes).sum());
             for (key, bytes) in records {
                 keys.extend(std::iter::repeat_n(key, within.take(bytes)));
             }
@@ -107,19 +107,20 @@ fn sample_table(table: &Table, count: usize, keys: &mut Vec<Bytes>) -> Result<()
 
 /// Returns the key and the length of each record of the block with this number.
 fn block_records(table: &Table, number: usize) -> Result<Vec<(Bytes, u64)>> {
-    // The index has two levels: the top finds the partition, which has the block's location.
-    let partition = table.partition(table.top().part_of(number), ReadMode::FromDisk)?;
+    // The index has two levels: the top-level index finds the partition, which has the block's
+    // location.
+    let partition = table.partition(table.top_index().partition_of(number), ReadMode::FromDisk)?;
     let mut records = Vec::new();
     let Some((handle, _)) = partition.and_then(|partition| partition.block(number)) else {
         return Ok(records);
     };
     let damaged = || table.damaged(handle);
     let block = table.block(handle, ReadMode::FromDisk)?.ok_or_else(damaged)?;
-    let mut walk = BlockWalk::new();
+    let mut walk = BlockCursor::new();
     walk.enter_forward(block, None).ok_or_else(damaged)?;
     while walk.forward().ok_or_else(damaged)? {
         let value_bytes = match walk.stored().ok_or_else(damaged)? {
-            Stored::Blob(reference) => reference.raw as usize,
+            StoredValue::Blob(reference) => reference.raw as usize,
             value => value.len(),
         };
         records.push((Bytes::copy_from_slice(walk.key()), (walk.key().len() + value_bytes) as u64));

@@ -6,7 +6,7 @@
 //! value.
 //!
 //! A `Source` is the stream of one memtable or of tables, and `Merge` combines them in key order. A
-//! *family* is a column family, and `Fragments` is a sorted set of range tombstones.
+//! *family* is a column family.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use bytes::Bytes;
 
 use crate::engine::search;
 use crate::error::{Error, Result};
-use crate::read::list::List;
+use crate::read::list::ListScan;
 use crate::read::merge::Merge;
 use crate::read::source::{Direction, STEPS_BEFORE_SEEK, Source};
-use crate::table::{FamilyProperties, Lookup, ReadMode, Stored, key_hash};
-use crate::tombstone::{Fragments, successor};
+use crate::table::{FamilyProperties, Lookup, ReadMode, StoredValue, key_hash};
+use crate::tombstone::{FragmentedTombstones, successor};
 use crate::tree::TreeState;
 use crate::types::{Family, Record};
 
@@ -119,9 +119,9 @@ pub struct Scan {
     /// Steps over tombstones of the active memtable.
     tombstone_steps: u64,
     /// Range tombstones that apply to the scan; usually none.
-    ranges: Fragments,
+    range_tombstones: FragmentedTombstones,
     /// Set for a list, whose sources may be outlines.
-    list: Option<List>,
+    list: Option<ListScan>,
     /// Keeps the tables and memtables alive.
     state: Arc<TreeState>,
 }
@@ -139,7 +139,7 @@ impl Scan {
         direction: Direction,
     ) -> Self {
         let merge = Merge::new(sources, direction);
-        let ranges = state.ranges(family, &range, seq_max);
+        let range_tombstones = state.range_tombstones(family, &range, seq_max);
         Self {
             merge,
             family,
@@ -150,14 +150,14 @@ impl Scan {
             key: Vec::new(),
             failed: false,
             passed: ReadProgress::default(),
-            ranges,
+            range_tombstones,
             list: None,
             state,
         }
     }
 
     /// Makes the scan a list.
-    pub(crate) fn listing(mut self, list: List) -> Self {
+    pub(crate) fn listing(mut self, list: ListScan) -> Self {
         self.list = Some(list);
         self
     }
@@ -188,13 +188,14 @@ impl Scan {
             if self.range.is_passed(key, self.direction) {
                 break;
             }
-            let is_hidden = self.ranges.hides(key, (head.seq(), head.ordinal()), u64::MAX);
+            let is_hidden =
+                self.range_tombstones.hides(key, (head.seq(), head.ordinal()), u64::MAX);
             let expiry = match head.stored()? {
                 _ if is_hidden => None,
-                Stored::Tombstone => None,
-                Stored::Inline(value) => Some(expires_at(value)),
-                Stored::Blob(reference) if blobs_know_expiry => Some(reference.expires_at),
-                Stored::Blob(_) => head.value_bytes()?.map(|value| expires_at(&value)),
+                StoredValue::Tombstone => None,
+                StoredValue::Inline(value) => Some(expires_at(value)),
+                StoredValue::Blob(reference) if blobs_know_expiry => Some(reference.expires_at),
+                StoredValue::Blob(_) => head.value_bytes()?.map(|value| expires_at(&value)),
             };
             if expiry.is_some_and(|expiry| !visit(key, expiry)) {
                 break;
@@ -220,14 +221,14 @@ impl Scan {
             if self.range.is_passed(key, self.direction) {
                 break;
             }
-            let is_hidden = self.ranges.hides(key, (seq, head.ordinal()), u64::MAX);
+            let is_hidden = self.range_tombstones.hides(key, (seq, head.ordinal()), u64::MAX);
             let stored = head.stored()?;
             let is_live = !stored.is_tombstone();
             let continues = match stored {
                 _ if is_hidden => true,
-                Stored::Tombstone => true,
-                Stored::Inline(value) => visit(list.copy(key), seq, value),
-                Stored::Blob(_) => {
+                StoredValue::Tombstone => true,
+                StoredValue::Inline(value) => visit(list.copy(key), seq, value),
+                StoredValue::Blob(_) => {
                     head.value_bytes()?.is_none_or(|value| visit(list.copy(key), seq, &value))
                 }
             };
@@ -261,12 +262,13 @@ impl Scan {
             if self.range.is_passed(key, self.direction) {
                 return Ok(false);
             }
-            let is_hidden = self.ranges.hides(key, (head.seq(), head.ordinal()), u64::MAX);
+            let is_hidden =
+                self.range_tombstones.hides(key, (head.seq(), head.ordinal()), u64::MAX);
             let bytes = match head.stored()? {
                 _ if is_hidden => None,
-                Stored::Tombstone => None,
-                Stored::Inline(value) => Some(value.len()),
-                Stored::Blob(reference) => Some(reference.raw as usize),
+                StoredValue::Tombstone => None,
+                StoredValue::Inline(value) => Some(value.len()),
+                StoredValue::Blob(reference) => Some(reference.raw as usize),
             };
             continues = bytes.is_none_or(|bytes| visit(key, bytes));
             self.pass_key(bytes.is_some())?;
@@ -279,7 +281,7 @@ impl Scan {
             if self.range.is_passed(head.key(), self.direction) {
                 return Ok(None);
             }
-            let found = record(head, &self.ranges, self.list.as_mut())?;
+            let found = record(head, &self.range_tombstones, self.list.as_mut())?;
             self.pass_key(found.is_some())?;
             if found.is_some() {
                 return Ok(found);
@@ -330,7 +332,7 @@ impl Scan {
                 return Ok(newest);
             };
             self.passed.count()?;
-            newest = record(head, &self.ranges, None)?;
+            newest = record(head, &self.range_tombstones, None)?;
             if newest.is_some() || !self.skip_gap()? {
                 self.merge.advance()?;
             }
@@ -344,15 +346,16 @@ impl Scan {
     }
 }
 
-/// Returns the current record of a source; `None` if it is a tombstone or one of `ranges` hides it.
+/// Returns the current record of a source; `None` if it is a tombstone or one of `range_tombstones`
+/// hides it.
 #[inline]
 fn record(
     source: &Source,
-    ranges: &Fragments,
-    list: Option<&mut List>,
+    range_tombstones: &FragmentedTombstones,
+    list: Option<&mut ListScan>,
 ) -> Result<Option<(Bytes, Record)>> {
     let (seq, ordinal) = (source.seq(), source.ordinal());
-    if ranges.hides(source.key(), (seq, ordinal), u64::MAX) {
+    if range_tombstones.hides(source.key(), (seq, ordinal), u64::MAX) {
         return Ok(None);
     }
     let found = match list {

@@ -8,8 +8,8 @@
 use bytes::Bytes;
 
 use crate::error::Result;
-use crate::memtable::{Cursor, Entry, Logged};
-use crate::table::{LevelSource, Stored, TableSource};
+use crate::memtable::{Cursor, Entry, InsertionCursor};
+use crate::table::{LevelSource, StoredValue, TableSource};
 use crate::tombstone::successor;
 use crate::types::Family;
 
@@ -36,7 +36,7 @@ impl Direction {
 pub(crate) enum Source {
     Memory(MemorySource),
     /// A memtable's records in the order of insertion: for readers that do not merge.
-    Logged(Logged),
+    InsertionCursor(InsertionCursor),
     Table(TableSource),
     Level(LevelSource),
 }
@@ -67,7 +67,7 @@ impl Source {
     fn entry(&self) -> Option<Entry<'_>> {
         match self {
             Self::Memory(s) => s.entry(),
-            Self::Logged(s) => s.entry(),
+            Self::InsertionCursor(s) => s.entry(),
             Self::Table(_) | Self::Level(_) => None,
         }
     }
@@ -83,7 +83,7 @@ impl Source {
     #[inline]
     pub(crate) fn table(&self) -> Option<&TableSource> {
         match self {
-            Self::Memory(_) | Self::Logged(_) => None,
+            Self::Memory(_) | Self::InsertionCursor(_) => None,
             Self::Table(s) => Some(s),
             Self::Level(s) => s.current(),
         }
@@ -98,11 +98,14 @@ impl Source {
     /// Returns the value as it is stored, without a copy. If the stream reads a table's *outline*,
     /// a compact copy of its keys for listing them, this is only the first bytes of the value.
     #[inline]
-    pub(crate) fn stored(&self) -> Result<Stored<'_>> {
+    pub(crate) fn stored(&self) -> Result<StoredValue<'_>> {
         if let Some(table) = self.table() {
             return table.stored();
         }
-        Ok(self.entry().and_then(|e| e.value.as_slice()).map_or(Stored::Tombstone, Stored::Inline))
+        Ok(self
+            .entry()
+            .and_then(|e| e.value.as_slice())
+            .map_or(StoredValue::Tombstone, StoredValue::Inline))
     }
 
     /// Returns the value as a buffer of its own; `None` for a tombstone. Waits for the disk if the
@@ -120,7 +123,7 @@ impl Source {
                 s.advance();
                 Ok(())
             }
-            Self::Logged(s) => {
+            Self::InsertionCursor(s) => {
                 s.next();
                 Ok(())
             }
@@ -133,7 +136,7 @@ impl Source {
     pub(crate) fn skip_to(&mut self, edge: &Bytes) -> Result<()> {
         match self {
             Self::Memory(s) => s.skip_to(edge),
-            Self::Logged(_) => unreachable!("a log is not merged"),
+            Self::InsertionCursor(_) => unreachable!("a log is not merged"),
             Self::Table(s) => s.skip_to(edge)?,
             Self::Level(s) => s.skip_to(edge)?,
         }
@@ -145,7 +148,7 @@ impl Source {
     #[inline(always)]
     pub(crate) fn pass_key(&mut self, key: &mut Vec<u8>) -> Result<bool> {
         let table = match self {
-            Self::Memory(_) | Self::Logged(_) => None,
+            Self::Memory(_) | Self::InsertionCursor(_) => None,
             Self::Table(s) => Some(s),
             Self::Level(s) => s.current_mut(),
         };
@@ -166,7 +169,7 @@ impl Source {
                 s.pass_key(key);
                 Ok(())
             }
-            Self::Logged(_) => self.advance(),
+            Self::InsertionCursor(_) => self.advance(),
             Self::Table(s) => s.pass_key(key),
             Self::Level(s) => s.pass_key(key),
         }

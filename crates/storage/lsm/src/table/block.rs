@@ -77,13 +77,13 @@ pub(crate) const OWN_BASE: u8 = 3;
 
 /// The value of a record as it is stored in a table.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Stored<'a> {
+pub(crate) enum StoredValue<'a> {
     Tombstone,
     Inline(&'a [u8]),
     Blob(BlobRef),
 }
 
-impl Stored<'_> {
+impl StoredValue<'_> {
     pub(crate) fn is_tombstone(&self) -> bool {
         matches!(self, Self::Tombstone)
     }
@@ -118,7 +118,7 @@ pub(crate) struct Position {
 
 /// One record of a block, its key relative to the record before it.
 #[derive(Clone, Debug)]
-pub(crate) struct Parsed {
+pub(crate) struct ParsedRecord {
     /// Bytes that its key has in common with the previous key. `key` locates the rest.
     pub(crate) shared: usize,
     pub(crate) key: Range<usize>,
@@ -130,7 +130,7 @@ pub(crate) struct Parsed {
     pub(crate) ordinal: u32,
 }
 
-impl Parsed {
+impl ParsedRecord {
     /// Returns the position of the next record.
     pub(crate) fn next(&self) -> Position {
         Position { key: self.key.end, value: self.value.end }
@@ -140,7 +140,7 @@ impl Parsed {
 /// The result of a search in a block.
 pub(crate) enum BlockSearch {
     /// The record wanted.
-    Record(Parsed),
+    Record(ParsedRecord),
     /// The table does not have the record: a greater key was met.
     Absent,
     /// The block ended before the search was decided.
@@ -202,12 +202,12 @@ impl Block {
 
     /// Returns the value of a record; `None` if its reference is damaged.
     #[inline]
-    pub(crate) fn stored(&self, record: &Parsed) -> Option<Stored<'_>> {
+    pub(crate) fn stored(&self, record: &ParsedRecord) -> Option<StoredValue<'_>> {
         let bytes = self.slice(record.value.clone());
         Some(match (record.is_tombstone, record.is_reference) {
-            (true, _) => Stored::Tombstone,
-            (_, true) => Stored::Blob(BlobRef::decode(bytes)?),
-            _ => Stored::Inline(bytes),
+            (true, _) => StoredValue::Tombstone,
+            (_, true) => StoredValue::Blob(BlobRef::decode(bytes)?),
+            _ => StoredValue::Inline(bytes),
         })
     }
 
@@ -218,7 +218,7 @@ impl Block {
 
     /// Returns the record at `position`; `None` if the block is damaged.
     #[inline(always)]
-    pub(crate) fn parse(&self, mut position: Position) -> Option<Parsed> {
+    pub(crate) fn parse(&self, mut position: Position) -> Option<ParsedRecord> {
         let mut rest = self.content.get(position.key..)?;
         let mut base_seq = self.base_seq;
         if let [OWN_BASE, after @ ..] = rest {
@@ -243,7 +243,7 @@ impl Block {
         fixed: &[u8; FIXED_BYTES_MAX],
         position: Position,
         base_seq: u64,
-    ) -> Option<Parsed> {
+    ) -> Option<ParsedRecord> {
         let control = fixed[0];
         if control & 3 == 3 {
             return None;
@@ -273,7 +273,7 @@ impl Block {
             return None;
         }
         let delta = i64::from(zigzag >> 1) ^ -i64::from(zigzag & 1);
-        Some(Parsed {
+        Some(ParsedRecord {
             shared,
             key: key_start..key_end,
             value: position.value..value_end,

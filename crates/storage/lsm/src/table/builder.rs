@@ -2,7 +2,7 @@
 //!
 //! Keys are prefix-compressed, except at *restarts*. Sequence numbers are stored as differences to
 //! the block's *base*. For counting keys, each record has an `existed` bit (its key had a value
-//! before), which gives it a *weight*: +1 for a creation, −1 for a deletion, else 0.
+//! before), which gives it a *count delta*: +1 for a creation, −1 for a deletion, else 0.
 //!
 //! A record that is too far from the block's base stores its *own base*. A block is *narrow* if it
 //! is short enough for 16-bit restart offsets. A record's *ordinal* is its position among the
@@ -14,9 +14,9 @@ use crate::blob::REFERENCE_BYTES;
 use crate::codec::Encode;
 use crate::table::block::{
     FIXED_BYTES_MAX, HEADER_BYTES, NARROW_BYTES_MAX, NO_VALUE, OWN_BASE, RESTART_HEAD_BYTES,
-    Stored, WIDE_KEY, restart_head,
+    StoredValue, WIDE_KEY, restart_head,
 };
-use crate::table::sum::{Sum, weight};
+use crate::table::sum::{KeyCountSum, count_delta};
 
 /// Sequence numbers from this one on exist only after a restore or a disaster recovery has made the
 /// revision jump ahead. By then, all nodes can read version 2 of the table format.
@@ -46,8 +46,8 @@ pub(crate) struct BlockBuilder {
     has_own_bases: bool,
     /// The `existed` bits, without zero bytes at the end.
     existed: Vec<u8>,
-    /// The weights of all records but the last, whose bit may still change.
-    sum: Sum,
+    /// The count deltas of all records but the last, whose bit may still change.
+    sum: KeyCountSum,
     /// The sequence number of the last record, whether it has a value, and its bit.
     last: (u64, bool, bool),
     content: Vec<u8>,
@@ -68,7 +68,7 @@ impl BlockBuilder {
             records: 0,
             has_own_bases: false,
             existed: Vec::new(),
-            sum: Sum::default(),
+            sum: KeyCountSum::default(),
             last: (0, false, false),
             content: Vec::new(),
         }
@@ -102,16 +102,16 @@ impl BlockBuilder {
         self.last.2 = existed;
     }
 
-    /// Returns the sum of the weights of all records, once the block is finished.
-    pub(crate) fn sum(&self) -> Sum {
+    /// Returns the sum of the count deltas of all records, once the block is finished.
+    pub(crate) fn sum(&self) -> KeyCountSum {
         self.sum
     }
 
-    /// Stores the bit and the weight of the last record, once.
+    /// Stores the bit and the count delta of the last record, once.
     #[inline]
     fn finish_last_record(&mut self) {
         let (seq, has_value, existed) = std::mem::take(&mut self.last);
-        self.sum.add(Sum::of(weight(has_value, existed), seq));
+        self.sum.add(KeyCountSum::of(count_delta(has_value, existed), seq));
         if existed {
             let number = self.records as usize - 1;
             self.existed.resize(number / 8 + 1, 0);
@@ -136,7 +136,7 @@ impl BlockBuilder {
     }
 
     /// Adds a record that sorts after the last one and whose `seq` fits.
-    pub(crate) fn add(&mut self, key: &[u8], seq: u64, ordinal: u32, value: Stored<'_>) {
+    pub(crate) fn add(&mut self, key: &[u8], seq: u64, ordinal: u32, value: StoredValue<'_>) {
         if self.is_empty() {
             self.base_seq = seq;
         }
@@ -158,9 +158,9 @@ impl BlockBuilder {
         }
         self.keys.extend_from_slice(suffix);
         match value {
-            Stored::Tombstone => {}
-            Stored::Inline(value) => self.values.extend_from_slice(value),
-            Stored::Blob(blob) => self.values.extend_from_slice(&blob.encode()),
+            StoredValue::Tombstone => {}
+            StoredValue::Inline(value) => self.values.extend_from_slice(value),
+            StoredValue::Blob(blob) => self.values.extend_from_slice(&blob.encode()),
         }
         self.last_key.truncate(shared);
         self.last_key.extend_from_slice(suffix);
@@ -171,11 +171,11 @@ impl BlockBuilder {
     }
 
     /// Appends the fields that precede a key.
-    fn put_fixed(&mut self, lengths: [usize; 2], seq: u64, ordinal: u32, value: Stored<'_>) {
+    fn put_fixed(&mut self, lengths: [usize; 2], seq: u64, ordinal: u32, value: StoredValue<'_>) {
         let (value_bytes, no_value) = match value {
-            Stored::Tombstone => (0, NO_VALUE),
-            Stored::Inline(value) => (value.len(), 0),
-            Stored::Blob(_) => (REFERENCE_BYTES, NO_VALUE),
+            StoredValue::Tombstone => (0, NO_VALUE),
+            StoredValue::Inline(value) => (value.len(), 0),
+            StoredValue::Blob(_) => (REFERENCE_BYTES, NO_VALUE),
         };
         let value_bytes = u32::try_from(value_bytes).expect("values are bounded");
         let delta = self.delta(seq).unwrap_or_else(|| {
@@ -209,11 +209,11 @@ impl BlockBuilder {
     }
 
     /// Returns the most bytes that a record without its own base can take.
-    pub(crate) fn record_bytes(key: &[u8], value: Stored<'_>) -> usize {
+    pub(crate) fn record_bytes(key: &[u8], value: StoredValue<'_>) -> usize {
         let value_bytes = match value {
-            Stored::Tombstone => 0,
-            Stored::Inline(value) => value.len(),
-            Stored::Blob(_) => REFERENCE_BYTES,
+            StoredValue::Tombstone => 0,
+            StoredValue::Inline(value) => value.len(),
+            StoredValue::Blob(_) => REFERENCE_BYTES,
         };
         FIXED_BYTES_MAX + key.len() + value_bytes
     }
@@ -251,7 +251,7 @@ impl BlockBuilder {
         self.values.clear();
         self.restarts.clear();
         self.existed.clear();
-        self.sum = Sum::default();
+        self.sum = KeyCountSum::default();
         self.since_restart = 0;
         self.last_key.clear();
         (self.base_seq, self.seq_min, self.seq_max, self.records) = (0, u64::MAX, 0, 0);
@@ -292,8 +292,8 @@ mod tests {
     use super::*;
     use crate::blob::BlobRef;
     use crate::table::block::{Block, BlockSearch};
-    use crate::table::format::Handle;
-    use crate::table::walk::BlockWalk;
+    use crate::table::format::BlockHandle;
+    use crate::table::walk::BlockCursor;
 
     /// Key, sequence number, ordinal and value length of a record; no length for a tombstone.
     type Wanted = (Vec<u8>, u64, u32, Option<usize>);
@@ -304,7 +304,7 @@ mod tests {
         let value = vec![7; longest];
         for (key, seq, ordinal, length) in records {
             assert!(builder.fits(*seq));
-            let value = length.map_or(Stored::Tombstone, |n| Stored::Inline(&value[..n]));
+            let value = length.map_or(StoredValue::Tombstone, |n| StoredValue::Inline(&value[..n]));
             builder.add(key, *seq, *ordinal, value);
         }
         let bytes = builder.bytes();
@@ -315,7 +315,7 @@ mod tests {
 
     fn check(records: &[Wanted], restart_interval: usize) {
         let block = built(records, restart_interval);
-        let mut walk = BlockWalk::new();
+        let mut walk = BlockCursor::new();
         walk.enter_forward(block.clone(), None).unwrap();
         for (key, seq, ordinal, length) in records {
             assert_eq!(walk.forward(), Some(true));
@@ -395,7 +395,7 @@ mod tests {
             check(&records[1..3], restart_interval);
         }
         let mut builder = BlockBuilder::new(4);
-        builder.add(b"k", 5, 0, Stored::Tombstone);
+        builder.add(b"k", 5, 0, StoredValue::Tombstone);
         assert!(!builder.fits(ADVANCED_SEQ_MIN - 1) && !builder.has_own_bases());
     }
 
@@ -403,15 +403,15 @@ mod tests {
     fn a_reference_is_read_as_it_was_written() {
         let reference = BlobRef {
             file: 3,
-            handle: Handle { offset: 9, bytes: 50 },
+            handle: BlockHandle { offset: 9, bytes: 50 },
             raw: 70_000,
             expires_at: None,
         };
         let mut builder = BlockBuilder::new(4);
-        builder.add(b"k", 1, 0, Stored::Blob(reference));
+        builder.add(b"k", 1, 0, StoredValue::Blob(reference));
         let block = Block::new(builder.finish().into()).unwrap();
         let Some(BlockSearch::Record(found)) = block.find(b"k", 1) else { panic!("not found") };
-        assert!(matches!(block.stored(&found), Some(Stored::Blob(read)) if read == reference));
+        assert!(matches!(block.stored(&found), Some(StoredValue::Blob(read)) if read == reference));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 
 use crate::shared::{BlockKey, Shared};
 use crate::table::partition::PinnedPartition;
-use crate::table::top::Top;
+use crate::table::top_index::TopIndex;
 
 /// The locations of the blocks of a table that is gone.
 #[derive(Debug)]
@@ -15,7 +15,7 @@ pub(crate) struct CachedBlocks {
     /// The id under which the table's blocks are cached.
     pub(super) cache_id: u64,
     /// The top-level index. It lists the *partitions*, each the index of some data blocks.
-    pub(super) top: Top,
+    pub(super) top_index: TopIndex,
     /// The partitions that the table kept in memory, outside the cache.
     pub(super) pinned: Box<[OnceLock<PinnedPartition>]>,
 }
@@ -27,9 +27,9 @@ impl CachedBlocks {
     /// Blocks of a partition that is not in memory are left to be evicted; hardly any are cached.
     pub(crate) fn uncache(&self, shared: &Shared) {
         let key = |offset| BlockKey { cache_id: self.cache_id, offset };
-        for part in 0..self.top.len() {
-            let Some((handle, _)) = self.top.entry(part) else { continue };
-            let pinned = self.pinned.get(part).and_then(OnceLock::get);
+        for partition_number in 0..self.top_index.len() {
+            let Some((handle, _)) = self.top_index.entry(partition_number) else { continue };
+            let pinned = self.pinned.get(partition_number).and_then(OnceLock::get);
             let pinned = pinned.map(|pinned| pinned.partition().clone());
             let cached = || shared.take_partition(&key(handle.offset));
             let Some(partition) = pinned.or_else(cached) else { continue };

@@ -13,15 +13,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::error::Result;
+use crate::file_writer::Throttle;
 use crate::read::{Direction, KeyRange, STEPS_BEFORE_SEEK};
-use crate::sink::Throttle;
-use crate::table::block::{Block, Stored};
+use crate::table::block::{Block, StoredValue};
 use crate::table::filter::key_hash;
-use crate::table::format::Handle;
+use crate::table::format::BlockHandle;
 use crate::table::gaps::Gap;
 use crate::table::partition::Partition;
 use crate::table::reader::{Lookup, ReadMode, Table};
-use crate::table::walk::BlockWalk;
+use crate::table::walk::BlockCursor;
 use crate::tombstone::successor;
 use crate::types::Family;
 
@@ -60,7 +60,7 @@ impl SeqRange {
 }
 
 /// The way in which a stream gets its blocks.
-enum Loading {
+enum BlockLoading {
     /// Through the cache.
     Cached,
     /// Bypassing the cache, many at once: for a caller that reads everything, and only once.
@@ -81,7 +81,7 @@ struct ReadAhead {
 }
 
 impl ReadAhead {
-    fn holds(&self, handle: Handle) -> bool {
+    fn holds(&self, handle: BlockHandle) -> bool {
         let end = self.start + self.buffer.len() as u64;
         (self.start..end).contains(&handle.offset) && handle.end() <= end
     }
@@ -89,7 +89,7 @@ impl ReadAhead {
 
 /// The section of a table that a stream reads.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Content {
+enum SectionKind {
     Family(Family),
     Outline,
 }
@@ -97,23 +97,23 @@ enum Content {
 /// The stream of one table.
 pub(crate) struct TableSource {
     table: Arc<Table>,
-    content: Content,
+    content: SectionKind,
     direction: Direction,
     /// Only blocks that may have these sequence numbers are read.
     seqs: SeqRange,
     /// Only records with these sequence numbers are returned.
     visible: SeqRange,
-    loading: Loading,
+    loading: BlockLoading,
     /// Blocks not visited yet; taken from the front going forward, from the back going backward.
     blocks: Range<usize>,
     /// The partition (a piece of the table's index) that lists the current block.
     partition: Option<Arc<Partition>>,
     /// The location of the current block in the file.
-    handle: Handle,
+    handle: BlockHandle,
     /// Whether the current block was in the cache.
     is_warm: bool,
     /// The position within the current block.
-    walk: BlockWalk,
+    walk: BlockCursor,
     /// The key at which the first block is entered. Later blocks are read from their start or end.
     edge: Option<Bytes>,
 }
@@ -141,8 +141,8 @@ impl TableSource {
             }
             _ => {}
         }
-        let content = Content::Family(family);
-        Self::at(table, content, direction, seqs, Loading::Cached, blocks).entered(edge)
+        let content = SectionKind::Family(family);
+        Self::at(table, content, direction, seqs, BlockLoading::Cached, blocks).entered(edge)
     }
 
     /// Creates a forward stream with at least the newest version up to `seq_max` of each data key
@@ -162,7 +162,8 @@ impl TableSource {
             blocks.start = table.seek_in(outline, lower)?;
         }
         let (forward, all) = (Direction::Forward, SeqRange::ALL);
-        Self::at(table, Content::Outline, forward, all, Loading::Cached, blocks).entered(lower)
+        Self::at(table, SectionKind::Outline, forward, all, BlockLoading::Cached, blocks)
+            .entered(lower)
     }
 
     /// Creates a forward stream of the records of `family` in `range` for a background job. It
@@ -176,8 +177,8 @@ impl TableSource {
     ) -> Result<Self> {
         let blocks = blocks_within(&table, family, range)?;
         let loading =
-            Loading::ReadAhead(ReadAhead { throttle: Some(throttle), ..ReadAhead::default() });
-        let content = Content::Family(family);
+            BlockLoading::ReadAhead(ReadAhead { throttle: Some(throttle), ..ReadAhead::default() });
+        let content = SectionKind::Family(family);
         let source = Self::at(table, content, Direction::Forward, SeqRange::ALL, loading, blocks);
         // From the first record of the block on, since `existed` goes by the number of a record.
         let mut source = source.entered(None)?;
@@ -191,8 +192,8 @@ impl TableSource {
     /// the cache.
     pub(crate) fn once(table: Arc<Table>, family: Family, seqs: SeqRange) -> Result<Self> {
         let blocks = table.blocks(family);
-        let loading = Loading::ReadAhead(ReadAhead::default());
-        let content = Content::Family(family);
+        let loading = BlockLoading::ReadAhead(ReadAhead::default());
+        let content = SectionKind::Family(family);
         Self::at(table, content, Direction::Forward, seqs, loading, blocks).entered(None)
     }
 
@@ -209,21 +210,21 @@ impl TableSource {
             Direction::Forward => range.lower.clone(),
             Direction::Backward => range.upper.clone(),
         };
-        let loading = Loading::ReadAhead(ReadAhead::default());
-        let content = Content::Family(Family::Data);
+        let loading = BlockLoading::ReadAhead(ReadAhead::default());
+        let content = SectionKind::Family(Family::Data);
         let source = Self::at(table, content, direction, seqs, loading, blocks);
         Self { visible: SeqRange::ALL, ..source }.entered(edge)
     }
 
     fn at(
         table: Arc<Table>,
-        content: Content,
+        content: SectionKind,
         direction: Direction,
         seqs: SeqRange,
-        loading: Loading,
+        loading: BlockLoading,
         blocks: Range<usize>,
     ) -> Self {
-        let (partition, handle, walk) = (None, Handle::default(), BlockWalk::new());
+        let (partition, handle, walk) = (None, BlockHandle::default(), BlockCursor::new());
         let is_warm = false;
         Self {
             table,
@@ -282,19 +283,19 @@ impl TableSource {
         }
         // This may be the current block again.
         let (block, section) = match (self.content, self.table.outline()) {
-            (Content::Family(family), _) => {
+            (SectionKind::Family(family), _) => {
                 (self.table.seek(family, edge)?, self.table.blocks(family))
             }
-            (Content::Outline, Some(outline)) => {
+            (SectionKind::Outline, Some(outline)) => {
                 (self.table.seek_in(outline, edge)?, outline.blocks.clone())
             }
-            (Content::Outline, None) => return Ok(()),
+            (SectionKind::Outline, None) => return Ok(()),
         };
         match self.direction {
             Direction::Forward => self.blocks.start = block,
             Direction::Backward => self.blocks.end = section.end.min(block + 1),
         }
-        if let Loading::ReadAhead(ahead) = &mut self.loading {
+        if let BlockLoading::ReadAhead(ahead) = &mut self.loading {
             ahead.halvings = SKIP_HALVINGS;
         }
         self.walk.leave();
@@ -350,7 +351,7 @@ impl TableSource {
     /// Whether it reads an outline, which does not hold the values.
     #[inline]
     pub(crate) fn is_outline(&self) -> bool {
-        self.content == Content::Outline
+        self.content == SectionKind::Outline
     }
 
     /// Returns the `existed` bit of a record of [`TableSource::for_job`], if the table has such
@@ -369,25 +370,25 @@ impl TableSource {
         let outline = Self::outline(self.table.clone(), Some(Bytes::copy_from_slice(self.key())))?;
         let is_same =
             outline.is_valid() && (outline.key(), outline.seq()) == (self.key(), self.seq());
-        let has_head = is_same && matches!(outline.stored()?, Stored::Inline(_));
+        let has_head = is_same && matches!(outline.stored()?, StoredValue::Inline(_));
         Ok(has_head.then(|| outline.walk.share()))
     }
 
     /// Returns the value as it is stored. An outline stores only its head.
     #[inline]
-    pub(crate) fn stored(&self) -> Result<Stored<'_>> {
+    pub(crate) fn stored(&self) -> Result<StoredValue<'_>> {
         self.walk.stored().ok_or_else(|| self.table.damaged(self.handle))
     }
 
     /// Returns the value wherever it is stored; `None` for a tombstone. Waits for the disk.
     pub(crate) fn value_bytes(&self) -> Result<Option<Bytes>> {
         Ok(match self.stored()? {
-            Stored::Tombstone => None,
-            Stored::Inline(_) if self.is_outline() => Some(self.look_up_value()?),
-            Stored::Inline(_) => Some(self.walk.share()),
-            Stored::Blob(reference) => match &self.loading {
-                Loading::Cached => self.table.blob(reference, ReadMode::FromDisk)?,
-                Loading::ReadAhead(ahead) => {
+            StoredValue::Tombstone => None,
+            StoredValue::Inline(_) if self.is_outline() => Some(self.look_up_value()?),
+            StoredValue::Inline(_) => Some(self.walk.share()),
+            StoredValue::Blob(reference) => match &self.loading {
+                BlockLoading::Cached => self.table.blob(reference, ReadMode::FromDisk)?,
+                BlockLoading::ReadAhead(ahead) => {
                     Some(self.table.blob_once(reference, ahead.throttle.as_ref())?)
                 }
             },
@@ -456,16 +457,17 @@ impl TableSource {
 
     /// Returns the location and the sequence bounds of a block. `None` if its whole partition holds
     /// nothing visible: then the rest of the partition is skipped, too, without being read.
-    fn locate(&mut self, number: usize) -> Result<Option<(Handle, (u64, u64))>> {
+    fn locate(&mut self, number: usize) -> Result<Option<(BlockHandle, (u64, u64))>> {
         if let Some(partition) = &self.partition
             && partition.blocks().contains(&number)
         {
             return Ok(partition.block(number));
         }
-        let part = self.table.top().part_of(number);
-        let bounds = self.table.top().entry(part).map_or((0, u64::MAX), |(_, seqs)| seqs);
+        let partition_number = self.table.top_index().partition_of(number);
+        let bounds =
+            self.table.top_index().entry(partition_number).map_or((0, u64::MAX), |(_, seqs)| seqs);
         if !self.seqs.overlaps(bounds.0, bounds.1) {
-            let (blocks, _) = self.table.top().blocks(part);
+            let (blocks, _) = self.table.top_index().blocks(partition_number);
             match self.direction {
                 Direction::Forward => self.blocks.start = blocks.end.min(self.blocks.end),
                 Direction::Backward => self.blocks.end = blocks.start.max(self.blocks.start),
@@ -473,19 +475,21 @@ impl TableSource {
             return Ok(None);
         }
         let partition = match self.loading {
-            Loading::Cached => match self.table.partition(part, ReadMode::FromDisk)? {
-                Some(partition) => partition.into_owned(),
-                None => return Ok(None),
-            },
-            Loading::ReadAhead(_) => self.table.partition_once(part)?,
+            BlockLoading::Cached => {
+                match self.table.partition(partition_number, ReadMode::FromDisk)? {
+                    Some(partition) => partition.into_owned(),
+                    None => return Ok(None),
+                }
+            }
+            BlockLoading::ReadAhead(_) => self.table.partition_once(partition_number)?,
         };
         let located = partition.block(number);
         self.partition = Some(partition);
         Ok(located)
     }
 
-    fn load(&mut self, number: usize, handle: Handle) -> Result<Block> {
-        let Loading::ReadAhead(ahead) = &self.loading else {
+    fn load(&mut self, number: usize, handle: BlockHandle) -> Result<Block> {
+        let BlockLoading::ReadAhead(ahead) = &self.loading else {
             let block = self.table.block(handle, ReadMode::FromDisk)?;
             return block.ok_or_else(|| self.table.damaged(handle));
         };
@@ -496,7 +500,7 @@ impl TableSource {
         }
         let bytes_max = READ_AHEAD_BYTES >> ahead.halvings;
         let end = (!ahead.holds(handle)).then(|| self.read_ahead_end(number, handle, bytes_max));
-        let Loading::ReadAhead(ahead) = &mut self.loading else {
+        let BlockLoading::ReadAhead(ahead) = &mut self.loading else {
             return Err(self.table.damaged(handle));
         };
         if let Some(end) = end {
@@ -516,11 +520,18 @@ impl TableSource {
 impl TableSource {
     /// Returns the end of the read-ahead for the block `number` at `handle`: the blocks that follow
     /// it, as far as they will be needed.
-    fn read_ahead_end(&self, number: usize, handle: Handle, bytes_max: u64) -> u64 {
+    fn read_ahead_end(&self, number: usize, handle: BlockHandle, bytes_max: u64) -> u64 {
         let limit = handle.offset + bytes_max;
         if self.seqs.is_all() {
-            let part = self.table.top().part_of(self.blocks.end.max(1) - 1);
-            return self.table.top().blocks(part).1.end.min(limit).max(handle.end());
+            let partition_number = self.table.top_index().partition_of(self.blocks.end.max(1) - 1);
+            return self
+                .table
+                .top_index()
+                .blocks(partition_number)
+                .1
+                .end
+                .min(limit)
+                .max(handle.end());
         }
         let mut end = handle.end();
         let Some(partition) = &self.partition else { return end };

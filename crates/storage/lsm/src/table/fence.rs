@@ -11,12 +11,12 @@ use crate::table::builder::shared_prefix;
 
 /// Keys stored one after another, not yet searchable.
 #[derive(Debug, Default)]
-pub(crate) struct Keys {
+pub(crate) struct PackedKeys {
     bytes: Vec<u8>,
     ends: Vec<usize>,
 }
 
-impl Keys {
+impl PackedKeys {
     pub(crate) fn push(&mut self, key: &[u8]) {
         self.bytes.extend_from_slice(key);
         self.ends.push(self.bytes.len());
@@ -35,7 +35,7 @@ impl Keys {
 
 /// Sorted keys in a searchable form: 12 bytes for each, and its bytes after the common prefix.
 #[derive(Debug, Default)]
-pub(crate) struct Fence {
+pub(crate) struct FencePointers {
     /// The prefix of all keys.
     common: Box<[u8]>,
     /// The next eight bytes of each key, as a number.
@@ -45,9 +45,9 @@ pub(crate) struct Fence {
     ends: Box<[u32]>,
 }
 
-impl Fence {
+impl FencePointers {
     /// Creates a fence of the keys with these numbers, which must be sorted.
-    pub(crate) fn new(keys: &Keys, numbers: Range<usize>) -> Self {
+    pub(crate) fn new(keys: &PackedKeys, numbers: Range<usize>) -> Self {
         let first = numbers.start;
         let last = numbers.end.saturating_sub(1);
         let common =
@@ -148,10 +148,10 @@ mod tests {
     #[test]
     fn seek_finds_the_first_key_at_or_after_a_key() {
         let sorted = ["ab", "ab/1", "ab/12345678", "ab/123456789", "ab/2", "ab/2", "abz", "abz\0"];
-        let mut keys = Keys::default();
+        let mut keys = PackedKeys::default();
         sorted.iter().for_each(|key| keys.push(key.as_bytes()));
         for numbers in [0..8, 1..6, 2..4, 3..4, 4..4] {
-            let fence = Fence::new(&keys, numbers.clone());
+            let fence = FencePointers::new(&keys, numbers.clone());
             let around = [&b""[..], b"a", b"ab", b"ab/", b"ab/123456780", b"ab/3", b"abz", b"b"];
             for key in around.into_iter().chain(sorted.iter().map(|k| k.as_bytes())) {
                 let expected = numbers.clone().position(|n| keys.get(n) >= key);

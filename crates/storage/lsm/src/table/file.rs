@@ -2,8 +2,8 @@
 //! deletion after its last reader.
 //!
 //! An *engine* is the LSM tree of one replica. `Shared` holds the caches of all engines of the
-//! node. A *blob file* stores large values outside the tables. `Error::Void` means that the files
-//! are gone on purpose, and not by damage.
+//! node. A *blob file* stores large values outside the tables. `Error::Invalidated` means that the
+//! files are gone on purpose, and not by damage.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use holdfast_env::{Disk, File, OpenMode};
 
 use crate::deletion_queue::{DeletionQueue, Obsolete};
 use crate::error::{Error, Result};
-use crate::sector::Probed;
+use crate::sector::SectorProbingFile;
 use crate::shared::Shared;
 use crate::table::parts::missing_is_corrupt;
 
@@ -48,12 +48,12 @@ impl FileContext {
     /// Opens a file that the manifest lists.
     ///
     /// # Errors
-    /// [`Error::Void`] if the engine was destroyed, [`Error::Corrupt`] if it was not and the file
-    /// is missing; environment errors.
+    /// [`Error::Invalidated`] if the engine was destroyed, [`Error::Corrupt`] if it was not and the
+    /// file is missing; environment errors.
     pub(crate) fn open(&self, path: &Path) -> Result<Arc<dyn File>> {
         let mut opened = self.disk.open(path, OpenMode::Read);
-        if opened.as_ref().is_err_and(holdfast_env::lacks_descriptor) {
-            opened = holdfast_env::open_patiently(|| {
+        if opened.as_ref().is_err_and(holdfast_env::is_out_of_descriptors) {
+            opened = holdfast_env::open_with_retries(|| {
                 // Files of other tables can be opened again, and are while this one waits.
                 self.shared.close_files();
                 self.disk.open(path, OpenMode::Read)
@@ -62,13 +62,13 @@ impl FileContext {
         let file = opened.map_err(|error| {
             if self.is_destroyed() { Error::Void } else { missing_is_corrupt(error, path, "open") }
         })?;
-        // `Probed` distinguishes a bad sector from a failed disk when a read fails.
-        Ok(Arc::new(Probed { file, disk: self.disk.clone(), path: path.to_path_buf() }))
+        // The wrapper distinguishes a bad sector from a failed disk when a read fails.
+        Ok(Arc::new(SectorProbingFile { file, disk: self.disk.clone(), path: path.to_path_buf() }))
     }
 
     /// Returns the outcome of a read. If it has failed after the engine was destroyed,
-    /// [`Error::Void`]: the files are then truncated, which looks like damage.
-    pub(crate) fn void_if_destroyed<T>(&self, read: Result<T>) -> Result<T> {
+    /// [`Error::Invalidated`]: the files are then truncated, which looks like damage.
+    pub(crate) fn check_destroyed<T>(&self, read: Result<T>) -> Result<T> {
         match read {
             Err(_) if self.is_destroyed() => Err(Error::Void),
             read => read,

@@ -1,33 +1,32 @@
 //! The block trailer and the footer of a table file.
 //!
-//! The *birth id* is a random id of the file. The *top* is the top-level index. *Sums* are stored
-//! counts of keys, and an *outline* lists the newest record of each key. A record has its *own
-//! base* if its sequence number is too far from the others in its block to be stored as a
-//! difference.
+//! Each file has a random unique id. *Sums* are stored counts of keys, and an *outline* lists the
+//! newest record of each key. A record has its *own base* if its sequence number is too far from
+//! the others in its block to be stored as a difference.
 //!
 //! ```text
 //! stored block:
 //!   0       content              n bytes, possibly compressed
 //!   n       raw_bytes     u32    length of the content after decompression
 //!   n + 4   compression   u32    0 none, 1 LZ4
-//!   n + 8   checksum      u64    xxh3 of [0, n + 8), seeded by birth id and file offset
+//!   n + 8   checksum      u64    xxh3 of [0, n + 8), seeded by unique id and file offset
 //!
 //! footer, the last 84 bytes of the file:
-//!   0   top         offset u64, bytes u32     stored block, trailer included
+//!   0   top_index   offset u64, bytes u32     stored block, trailer included
 //!  12   tombstones  offset u64, bytes u32     0 bytes if the table has no range tombstones
 //!  24   properties  offset u64, bytes u32
 //!  36   file_bytes  u64
-//!  44   birth       u128
+//!  44   unique_id   u128
 //!  60   version     u32    3 with sums (`sum.rs`); else 2 if a record has its own base
 //!                          (`block.rs`); else 1
 //!  64   zero        u32
-//!  68   checksum    u64    xxh3 of [0, 68), seeded by birth id and the footer's offset
+//!  68   checksum    u64    xxh3 of [0, 68), seeded by unique id and the footer's offset
 //!  76   magic       8 bytes
 //! ```
 
 use std::path::Path;
 
-use crate::checksum::{self, BirthId};
+use crate::checksum::{self, UniqueId};
 use crate::codec::{Decoder, Encode};
 use crate::error::Error;
 use crate::limits::BLOCK_BYTES_MAX;
@@ -50,12 +49,12 @@ const CODE_LZ4: u32 = 1;
 
 /// The location of a stored block, trailer included.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Handle {
+pub(crate) struct BlockHandle {
     pub(crate) offset: u64,
     pub(crate) bytes: u32,
 }
 
-impl Handle {
+impl BlockHandle {
     fn encode(self, out: &mut Vec<u8>) {
         out.put_u64(self.offset);
         out.put_u32(self.bytes);
@@ -73,12 +72,12 @@ impl Handle {
 /// The last bytes of a table file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Footer {
-    pub(crate) top: Handle,
+    pub(crate) top_index: BlockHandle,
     /// 0 bytes if the table has no range tombstones.
-    pub(crate) tombstones: Handle,
-    pub(crate) properties: Handle,
+    pub(crate) tombstones: BlockHandle,
+    pub(crate) properties: BlockHandle,
     pub(crate) file_bytes: u64,
-    pub(crate) birth: BirthId,
+    pub(crate) birth: UniqueId,
     /// The oldest version of the format that has everything the table uses.
     pub(crate) version: u32,
 }
@@ -86,7 +85,7 @@ pub(crate) struct Footer {
 impl Footer {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(FOOTER_BYTES);
-        self.top.encode(&mut out);
+        self.top_index.encode(&mut out);
         self.tombstones.encode(&mut out);
         self.properties.encode(&mut out);
         out.put_u64(self.file_bytes);
@@ -99,27 +98,27 @@ impl Footer {
         out
     }
 
-    /// Returns the birth id in a footer, unchecked, for callers without a manifest.
-    pub(crate) fn claimed_birth(bytes: &[u8]) -> Option<BirthId> {
+    /// Returns the unique id in a footer, unchecked, for callers without a manifest.
+    pub(crate) fn read_unique_id(bytes: &[u8]) -> Option<UniqueId> {
         Decoder::new(bytes.get(44..)?).u128()
     }
 
     /// Returns an error if a newer binary wrote the table; `offset` is the offset of the footer.
     /// The fields read here keep their offsets in every version of the format.
-    pub(crate) fn newer(path: &Path, bytes: &[u8], offset: u64) -> Option<Error> {
+    pub(crate) fn newer_format_error(path: &Path, bytes: &[u8], offset: u64) -> Option<Error> {
         let covered = bytes.get(..COVERED_BYTES).filter(|_| bytes.ends_with(MAGIC))?;
         let found = Decoder::new(bytes.get(60..)?).u32().filter(|found| *found > VERSION)?;
         let sum = Decoder::new(bytes.get(COVERED_BYTES..)?).u64()?;
-        let is_intact = sum == checksum::at(Self::claimed_birth(bytes)?, offset, covered);
+        let is_intact = sum == checksum::at(Self::read_unique_id(bytes)?, offset, covered);
         let path = path.to_path_buf();
         is_intact.then_some(Error::Newer { path, found, known: VERSION })
     }
 
-    /// Reads the footer of a file with `file_bytes` bytes and the birth id `birth`.
+    /// Reads the footer of a file with `file_bytes` bytes and this `unique_id`.
     pub(crate) fn decode(
         bytes: &[u8],
         file_bytes: u64,
-        birth: BirthId,
+        birth: UniqueId,
     ) -> Result<Self, &'static str> {
         let covered = bytes.get(..COVERED_BYTES).ok_or("footer is truncated")?;
         if bytes.get(COVERED_BYTES + 8..) != Some(MAGIC) {
@@ -128,7 +127,9 @@ impl Footer {
         let footer = Self::fields(bytes, birth, covered, file_bytes)?;
         let mut end = 0;
         let optional = Some(footer.tombstones).filter(|handle| handle.bytes > 0);
-        for handle in [Some(footer.top), optional, Some(footer.properties)].into_iter().flatten() {
+        for handle in
+            [Some(footer.top_index), optional, Some(footer.properties)].into_iter().flatten()
+        {
             if handle.offset < end || (handle.bytes as usize) < TRAILER_BYTES {
                 return Err("footer has overlapping blocks");
             }
@@ -142,19 +143,19 @@ impl Footer {
 
     fn fields(
         bytes: &[u8],
-        birth: BirthId,
+        birth: UniqueId,
         covered: &[u8],
         file_bytes: u64,
     ) -> Result<Self, &'static str> {
         let mut decoder = Decoder::new(bytes);
         let mut read = || {
-            let top = Handle::decode(&mut decoder)?;
-            let tombstones = Handle::decode(&mut decoder)?;
-            let properties = Handle::decode(&mut decoder)?;
+            let top_index = BlockHandle::decode(&mut decoder)?;
+            let tombstones = BlockHandle::decode(&mut decoder)?;
+            let properties = BlockHandle::decode(&mut decoder)?;
             let file_bytes = decoder.u64()?;
             let birth = decoder.u128()?;
             let version = decoder.u32()?;
-            let footer = Self { top, tombstones, properties, file_bytes, birth, version };
+            let footer = Self { top_index, tombstones, properties, file_bytes, birth, version };
             decoder.u32()?;
             Some((footer, decoder.u64()?))
         };
@@ -176,10 +177,10 @@ impl Footer {
 pub(crate) fn store_block(
     content: &[u8],
     compression: Compression,
-    birth: BirthId,
+    birth: UniqueId,
     offset: u64,
     out: &mut Vec<u8>,
-) -> Handle {
+) -> BlockHandle {
     let start = out.len();
     let mut code = CODE_NONE;
     if compression == Compression::Lz4 {
@@ -202,13 +203,13 @@ pub(crate) fn store_block(
     let checksum = checksum::at(birth, offset, &out[start..]);
     out.put_u64(checksum);
     let bytes = u32::try_from(out.len() - start).expect("blocks are below 4 GiB");
-    Handle { offset, bytes }
+    BlockHandle { offset, bytes }
 }
 
 /// Verifies a stored block and returns its content, which is in `stored` or in `scratch`.
 pub(crate) fn load_block<'a>(
     stored: &'a [u8],
-    birth: BirthId,
+    birth: UniqueId,
     offset: u64,
     scratch: &'a mut Vec<u8>,
 ) -> Result<&'a [u8], &'static str> {
@@ -249,10 +250,10 @@ mod tests {
 
     #[test]
     fn a_flipped_bit_of_the_version_is_reported_as_damage_and_not_as_another_version() {
-        let block = |offset| Handle { offset, bytes: 100 };
-        let (top, properties, tombstones) = (block(0), block(100), Handle::default());
+        let block = |offset| BlockHandle { offset, bytes: 100 };
+        let (top_index, properties, tombstones) = (block(0), block(100), BlockHandle::default());
         let file_bytes = 200 + FOOTER_BYTES as u64;
-        let footer = Footer { top, tombstones, properties, file_bytes, birth: 7, version: 1 };
+        let footer = Footer { top_index, tombstones, properties, file_bytes, birth: 7, version: 1 };
         let good = footer.encode();
         assert_eq!(Footer::decode(&good, file_bytes, 7), Ok(footer));
         for bit in 0..32 {
@@ -263,7 +264,7 @@ mod tests {
                 Err("footer checksum mismatch"),
                 "bit {bit}"
             );
-            assert!(Footer::newer(Path::new("t"), &bad, 200).is_none(), "bit {bit}");
+            assert!(Footer::newer_format_error(Path::new("t"), &bad, 200).is_none(), "bit {bit}");
         }
     }
 }

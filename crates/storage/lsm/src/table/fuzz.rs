@@ -2,10 +2,9 @@
 //!
 //! Checksums keep damage away from the decoders; these tests are for damage that gets past them.
 //!
-//! A *partition* is the index and filter of some data blocks, and the *top* indexes the partitions.
-//! *Sums* are key counts, which indexes may store. The *birth id* is a file's random ID, which
-//! seeds its checksums. A record's `existed` bit says whether its key had a value before. `put`
-//! overwrites a number in a buffer, here to make a checksum match.
+//! A *partition* is the index and filter of some data blocks. *Sums* are key counts, which indexes
+//! may store. A record's `existed` bit says whether its key had a value before. `put` overwrites a
+//! number in a buffer, here to make a checksum match.
 
 use holdfast_env::sim::Target;
 use proptest::prelude::*;
@@ -14,18 +13,18 @@ use crate::blob::BlobRef;
 use crate::checksum;
 use crate::fuzz::put;
 use crate::manifest::Edit;
-use crate::table::block::{Block, BlockSearch, Stored};
+use crate::table::block::{Block, BlockSearch, StoredValue};
 use crate::table::builder::BlockBuilder;
 use crate::table::filter::Filter;
-use crate::table::format::{FOOTER_BYTES, Footer, Handle, load_block};
+use crate::table::format::{BlockHandle, FOOTER_BYTES, Footer, load_block};
 use crate::table::index::Index;
 use crate::table::partition::{Partition, PartitionBuilder};
 use crate::table::properties::Properties;
-use crate::table::sum::Sum;
+use crate::table::sum::KeyCountSum;
 use crate::table::tombstones::TableTombstones;
-use crate::table::top::{Top, TopBuilder};
-use crate::table::walk::BlockWalk;
-use crate::tombstone::{Fragments, RangeTombstone};
+use crate::table::top_index::{TopIndex, TopIndexBuilder};
+use crate::table::walk::BlockCursor;
+use crate::tombstone::{FragmentedTombstones, RangeTombstone};
 use crate::types::Family;
 
 /// More records than any block here can hold.
@@ -41,7 +40,7 @@ fn use_block(content: &[u8]) {
         }
     }
     block.existed(9);
-    let (mut forward, mut backward) = (BlockWalk::new(), BlockWalk::new());
+    let (mut forward, mut backward) = (BlockCursor::new(), BlockCursor::new());
     if forward.enter_forward(block.clone(), None).is_some() {
         let steps = (0..RECORDS_MAX).take_while(|_| forward.forward() == Some(true)).count();
         assert!(steps < RECORDS_MAX, "the walk never ends");
@@ -63,8 +62,8 @@ fn use_partition(bytes: &[u8]) -> bool {
     true
 }
 
-/// Birth id of every file here.
-const BIRTH: u128 = 7;
+/// Unique id of every file here.
+const UNIQUE_ID: u128 = 7;
 /// Length of the file whose footer is read.
 const FILE_BYTES: u64 = 2_000;
 
@@ -73,18 +72,18 @@ fn use_footer(bytes: &[u8]) -> bool {
     let mut sealed = bytes.to_vec();
     let covered = FOOTER_BYTES - 16;
     let offset = FILE_BYTES - FOOTER_BYTES as u64;
-    let sum = checksum::at(BIRTH, offset, sealed.get(..covered).unwrap_or_default());
+    let sum = checksum::at(UNIQUE_ID, offset, sealed.get(..covered).unwrap_or_default());
     put(&mut sealed, covered, sum);
-    Footer::decode(&sealed, FILE_BYTES, BIRTH).is_ok()
+    Footer::decode(&sealed, FILE_BYTES, UNIQUE_ID).is_ok()
 }
 
 /// Decodes a stored block whose checksum is right.
 fn use_stored_block(bytes: &[u8]) -> bool {
     let mut sealed = bytes.to_vec();
     let covered = sealed.len().saturating_sub(8);
-    let sum = checksum::at(BIRTH, 40, sealed.get(..covered).unwrap_or_default());
+    let sum = checksum::at(UNIQUE_ID, 40, sealed.get(..covered).unwrap_or_default());
     put(&mut sealed, covered, sum);
-    load_block(&sealed, BIRTH, 40, &mut Vec::new()).is_ok()
+    load_block(&sealed, UNIQUE_ID, 40, &mut Vec::new()).is_ok()
 }
 
 /// The decoders of a table by name; each returns whether it accepted the bytes.
@@ -95,7 +94,7 @@ pub(crate) const TARGETS: [Target; 10] = [
     }),
     ("filter", |bytes| Filter::decode(bytes).map(|filter| filter.may_contain(7)).is_ok()),
     ("index", |bytes| [false, true].iter().any(|s| Index::decode(bytes, 0..1_000, *s).is_ok())),
-    ("top", |bytes| [false, true].iter().any(|s| Top::decode(bytes, 1_400, *s).is_ok())),
+    ("top", |bytes| [false, true].iter().any(|s| TopIndex::decode(bytes, 1_400, *s).is_ok())),
     ("properties", |bytes| Properties::decode(bytes).is_ok()),
     ("footer", use_footer),
     ("stored_block", use_stored_block),
@@ -118,11 +117,11 @@ fn a_block() -> Vec<u8> {
     for n in 0..20u32 {
         let key = format!("key-{n:02}");
         let value = vec![n as u8; n as usize];
-        let handle = Handle { offset: 40, bytes: 70 };
+        let handle = BlockHandle { offset: 40, bytes: 70 };
         let value = match n % 3 {
-            0 => Stored::Tombstone,
-            1 => Stored::Inline(&value),
-            _ => Stored::Blob(BlobRef { file: 1, handle, raw: 60, expires_at: None }),
+            0 => StoredValue::Tombstone,
+            1 => StoredValue::Inline(&value),
+            _ => StoredValue::Blob(BlobRef { file: 1, handle, raw: 60, expires_at: None }),
         };
         builder.add(key.as_bytes(), u64::from(n) + 30, n, value);
         builder.set_existed(n % 2 == 0);
@@ -134,42 +133,47 @@ fn a_partition_and_top() -> (Vec<u8>, Vec<u8>) {
     let mut builder = PartitionBuilder::default();
     for n in 0..10u32 {
         builder.add_key(u64::from(n) << 40);
-        let handle = Handle { offset: u64::from(n) * 100, bytes: 100 };
-        builder.add_block(handle, (1, 9), Some(Sum::of(1, 5)), format!("key-{n}").as_bytes());
+        let handle = BlockHandle { offset: u64::from(n) * 100, bytes: 100 };
+        builder.add_block(
+            handle,
+            (1, 9),
+            Some(KeyCountSum::of(1, 5)),
+            format!("key-{n}").as_bytes(),
+        );
     }
     let built = builder.finish(10).unwrap();
-    let mut top = TopBuilder::default();
-    top.push(&built, Handle { offset: 1_000, bytes: 400 }, 1_000);
-    (built.content.clone(), top.encode())
+    let mut top_index = TopIndexBuilder::default();
+    top_index.push(&built, BlockHandle { offset: 1_000, bytes: 400 }, 1_000);
+    (built.content.clone(), top_index.encode())
 }
 
 fn some_tombstones() -> TableTombstones {
-    let piece = |start: &'static str, end: &'static str, seq| {
+    let fragment = |start: &'static str, end: &'static str, seq| {
         let start = start.as_bytes().into();
         let end = end.as_bytes().into();
         RangeTombstone { start, end, seq, ordinal: 3 }
     };
-    let data = Fragments::of(vec![piece("a", "k", 5), piece("c", "z", 9)], 0);
-    let lease = Fragments::of(vec![piece("b", "d", 7)], 0);
+    let data = FragmentedTombstones::of(vec![fragment("a", "k", 5), fragment("c", "z", 9)], 0);
+    let lease = FragmentedTombstones::of(vec![fragment("b", "d", 7)], 0);
     TableTombstones::of(vec![(Family::Data, data), (Family::Lease, lease)])
 }
 
 /// Returns valid contents of every kind.
 fn contents() -> Vec<Vec<u8>> {
-    let (partition, top) = a_partition_and_top();
+    let (partition, top_index) = a_partition_and_top();
     let mut properties = Properties::default();
     properties.count_blob(3, 70);
     let edit = Edit { is_base: true, removed_blobs: vec![1, 2], ..Edit::default() };
     let tombstones = some_tombstones().encode();
-    vec![a_block(), partition, top, properties.encode(), edit.encode(), tombstones]
+    vec![a_block(), partition, top_index, properties.encode(), edit.encode(), tombstones]
 }
 
 #[test]
 fn whole_contents_are_read() {
-    let (partition, top) = a_partition_and_top();
+    let (partition, top_index) = a_partition_and_top();
     assert_eq!(Partition::decode(&partition, 3, 0..1_000, true).unwrap().blocks(), 3..13);
-    assert_eq!(Top::decode(&top, 1_400, true).unwrap().0.blocks(0), (0..10, 0..1_000));
-    assert!(Top::decode(&top, 1_401, true).is_err(), "a gap behind the partitions");
+    assert_eq!(TopIndex::decode(&top_index, 1_400, true).unwrap().0.blocks(0), (0..10, 0..1_000));
+    assert!(TopIndex::decode(&top_index, 1_401, true).is_err(), "a gap behind the partitions");
     assert!(Partition::decode(&partition, 3, 0..999, true).is_err(), "a gap behind the blocks");
     let tombstones = some_tombstones();
     assert_eq!(TableTombstones::decode(&tombstones.encode()), Ok(tombstones));

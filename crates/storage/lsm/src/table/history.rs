@@ -6,12 +6,12 @@
 //! entry and some compression, so only long records beside much history get one.
 
 /// A record is set apart if it has at least one in this many bytes of a block.
-const RECORD_SHARE: usize = 16;
+const RECORD_DIVISOR: usize = 16;
 /// The history beside it must have at least one in this many bytes of a block.
-const HISTORY_SHARE: usize = 3;
+const HISTORY_DIVISOR: usize = 3;
 
 /// The sizes of the versions that a table's writer has received recently.
-pub(super) struct History {
+pub(super) struct HistorySplitter {
     block_bytes: usize,
     /// Bytes of the older versions of the last key. The next key likely has as many.
     older_bytes: usize,
@@ -19,7 +19,7 @@ pub(super) struct History {
     is_apart: bool,
 }
 
-impl History {
+impl HistorySplitter {
     pub(super) fn new(block_bytes: usize) -> Self {
         Self { block_bytes, older_bytes: 0, is_apart: false }
     }
@@ -31,8 +31,8 @@ impl History {
             self.older_bytes += record_bytes;
             return std::mem::take(&mut self.is_apart);
         }
-        self.is_apart = std::mem::take(&mut self.older_bytes) >= self.block_bytes / HISTORY_SHARE
-            && record_bytes >= self.block_bytes / RECORD_SHARE;
+        self.is_apart = std::mem::take(&mut self.older_bytes) >= self.block_bytes / HISTORY_DIVISOR
+            && record_bytes >= self.block_bytes / RECORD_DIVISOR;
         self.is_apart
     }
 }

@@ -6,27 +6,26 @@
 //!   4  seq_min    u64
 //!  12  seq_max    u64
 //!  20  only from version 3 on (`sum.rs`):
-//!        keys        i32   creations minus deletions of data
-//!        final_from  u64   the newest of them; 0 if there are none
+//!        keys            i32   creations minus deletions of data
+//!        last_delta_seq  u64   the newest of them; 0 if there are none
 //!   …  separator  u16 length, then bytes: at or after the block's last key, before the first
 //!                       key of the next block of the family
 //! ```
-//! A table's index has two levels in this format: a *partition* indexes data blocks, and the *top*
-//! indexes the partitions.
+//! A table's index has two levels in this format: a *partition* indexes data blocks, and the
+//! top-level index lists the partitions.
 //!
 //! The *sum* of a block (`keys`) lets a count skip it: it is the number of its records that create
-//! a key, minus those that delete one. `final_from` is the sequence number of the newest such
-//! record, so the sum is valid for reads from there on. A *family* is a column family, a `Handle`
-//! is the offset and size of a block, and `Keys` is a packed list of separators.
+//! a key, minus those that delete one. `last_delta_seq` is the sequence number of the newest such
+//! record, so the sum is valid for reads from there on. A *family* is a column family.
 
 use std::ops::Range;
 
 use crate::codec::{Decoder, Encode};
 use crate::limits::KEY_BYTES_MAX;
 use crate::table::builder::shared_prefix;
-use crate::table::fence::Keys;
-use crate::table::format::Handle;
-use crate::table::sum::Sum;
+use crate::table::fence::PackedKeys;
+use crate::table::format::BlockHandle;
+use crate::table::sum::KeyCountSum;
 
 /// Memory that an index takes for one block besides its separator.
 const ENTRY_BYTES: usize = size_of::<IndexEntry>() + size_of::<u64>() + size_of::<u32>();
@@ -52,7 +51,7 @@ pub(crate) struct Index {
     entries: Box<[IndexEntry]>,
     /// For each block, the sequence number of its newest creation or deletion; empty if all are 0.
     /// Kept apart because point reads do not need it.
-    final_from: Box<[u64]>,
+    last_delta_seq: Box<[u64]>,
 }
 
 impl Index {
@@ -62,23 +61,23 @@ impl Index {
 
     /// Memory held, bytes.
     pub(crate) fn bytes(&self) -> usize {
-        size_of_val(&*self.entries) + size_of_val(&*self.final_from)
+        size_of_val(&*self.entries) + size_of_val(&*self.last_delta_seq)
     }
 
     /// Returns the location of a block and the bounds of its sequence numbers.
     #[inline]
-    pub(crate) fn entry(&self, block: usize) -> Option<(Handle, (u64, u64))> {
+    pub(crate) fn entry(&self, block: usize) -> Option<(BlockHandle, (u64, u64))> {
         let IndexEntry { seq_min, seq_max, end, .. } = *self.entries.get(block)?;
         let before = block.checked_sub(1).and_then(|before| self.entries.get(before));
         let begin = before.map_or(0, |before| before.end);
-        let handle = Handle { offset: self.start + u64::from(begin), bytes: end - begin };
+        let handle = BlockHandle { offset: self.start + u64::from(begin), bytes: end - begin };
         Some((handle, (seq_min, seq_max)))
     }
 
     /// Returns the creations minus the deletions in a block.
-    pub(crate) fn sum(&self, block: usize) -> Sum {
+    pub(crate) fn sum(&self, block: usize) -> KeyCountSum {
         let keys = self.entries.get(block).map_or(0, |entry| entry.keys);
-        Sum { keys, final_from: self.final_from.get(block).copied().unwrap_or(0) }
+        KeyCountSum { keys, last_delta_seq: self.last_delta_seq.get(block).copied().unwrap_or(0) }
     }
 
     /// Decodes an index whose blocks fill `extent`, and their separators.
@@ -86,16 +85,20 @@ impl Index {
         content: &[u8],
         extent: Range<u64>,
         has_sums: bool,
-    ) -> Result<(Self, Keys), &'static str> {
+    ) -> Result<(Self, PackedKeys), &'static str> {
         let mut decoder = Decoder::new(content);
-        let (mut entries, mut separators) = (Vec::new(), Keys::default());
-        let mut final_from = Vec::new();
+        let (mut entries, mut separators) = (Vec::new(), PackedKeys::default());
+        let mut last_delta_seq = Vec::new();
         let mut end = 0u32;
         while !decoder.is_empty() {
             let mut fields = || {
                 let bytes = decoder.u32()?;
                 let seqs = (decoder.u64()?, decoder.u64()?);
-                let sum = if has_sums { Sum::decode(&mut decoder)? } else { Sum::default() };
+                let sum = if has_sums {
+                    KeyCountSum::decode(&mut decoder)?
+                } else {
+                    KeyCountSum::default()
+                };
                 let length = usize::from(decoder.u16()?);
                 Some((bytes, seqs, sum, decoder.bytes(length)?))
             };
@@ -106,17 +109,17 @@ impl Index {
             }
             end = end.checked_add(bytes).ok_or("index spans too much")?;
             entries.push(IndexEntry { seq_min, seq_max, end, keys: sum.keys });
-            final_from.push(sum.final_from);
+            last_delta_seq.push(sum.last_delta_seq);
             separators.push(separator);
         }
         if extent.start.checked_add(u64::from(end)) != Some(extent.end) {
             return Err("index does not cover the blocks");
         }
-        if final_from.iter().all(|seq| *seq == 0) {
-            final_from.clear();
+        if last_delta_seq.iter().all(|seq| *seq == 0) {
+            last_delta_seq.clear();
         }
-        let (entries, final_from) = (entries.into(), final_from.into());
-        Ok((Self { start: extent.start, entries, final_from }, separators))
+        let (entries, last_delta_seq) = (entries.into(), last_delta_seq.into());
+        Ok((Self { start: extent.start, entries, last_delta_seq }, separators))
     }
 }
 
@@ -133,9 +136,9 @@ impl IndexBuilder {
     /// Adds a block that directly follows the one before. Either all blocks have a `sum` or none.
     pub(crate) fn push(
         &mut self,
-        handle: Handle,
+        handle: BlockHandle,
         seqs: (u64, u64),
-        sum: Option<Sum>,
+        sum: Option<KeyCountSum>,
         separator: &[u8],
     ) {
         self.content.put_u32(handle.bytes);
@@ -211,13 +214,13 @@ mod tests {
     #[test]
     fn index_is_read_as_it_was_written_and_one_with_a_gap_is_refused() {
         let mut builder = IndexBuilder::default();
-        builder.push(Handle { offset: 7, bytes: 100 }, (1, 2), None, b"m");
-        builder.push(Handle { offset: 107, bytes: 50 }, (3, 4), None, b"z");
+        builder.push(BlockHandle { offset: 7, bytes: 100 }, (1, 2), None, b"m");
+        builder.push(BlockHandle { offset: 107, bytes: 50 }, (3, 4), None, b"z");
         let content = builder.content();
         let (index, separators) = Index::decode(content, 7..157, false).unwrap();
         assert_eq!((index.len(), separators.len(), separators.get(1)), (2, 2, &b"z"[..]));
-        assert_eq!(index.entry(0), Some((Handle { offset: 7, bytes: 100 }, (1, 2))));
-        assert_eq!(index.entry(1), Some((Handle { offset: 107, bytes: 50 }, (3, 4))));
+        assert_eq!(index.entry(0), Some((BlockHandle { offset: 7, bytes: 100 }, (1, 2))));
+        assert_eq!(index.entry(1), Some((BlockHandle { offset: 107, bytes: 50 }, (3, 4))));
         assert_eq!(index.entry(2), None);
         assert!(Index::decode(content, 7..158, false).is_err());
         assert!(Index::decode(content, 8..157, false).is_err());

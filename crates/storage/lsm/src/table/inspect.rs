@@ -1,14 +1,12 @@
 //! Reads every part of a table file for `holdfast inspect`, and finds parts that contradict each
 //! other.
 //!
-//! A *partition* is the index and filter of some data blocks, and the *top* indexes the partitions.
-//! *Sums* are stored for each block and partition, so that keys can be counted without reading
-//! them. The *outline* is a compact list of the newest record of each key, for listing keys.
+//! A *partition* is the index and filter of some data blocks. *Sums* are stored for each block and
+//! partition, so that keys can be counted without reading them. The *outline* is a compact list of
+//! the newest record of each key, for listing keys.
 //!
-//! `Parts` is the metadata that is read when a table is opened, such as the footer, the top and the
-//! *properties* (statistics). A family's *section* is its share of the table, and the section's
-//! `parts` are the numbers of its partitions. A *family* is a column family, and `Family::Data` has
-//! the clients' keys. A `Handle` is the offset and length of a block.
+//! A family's *section* is its blocks and partitions, and the *properties* are the table's
+//! statistics. A *family* is a column family, and `Family::Data` has the clients' keys.
 //!
 //! Owns: the walk over all parts, the comparison of records with indexes, filters, sums, the
 //! outline and properties.
@@ -25,16 +23,16 @@ use crate::error::{Error, Result};
 use crate::inspect::{
     InspectedFamily, InspectedRecord, InspectedTable, InspectedValue, Problem, Section,
 };
-use crate::table::block::{Block, Stored};
+use crate::table::block::{Block, StoredValue};
 use crate::table::filter::key_hash;
-use crate::table::format::{FOOTER_BYTES, Footer, Handle};
-use crate::table::inspect_summary::{Digest, Implied};
+use crate::table::format::{BlockHandle, FOOTER_BYTES, Footer};
+use crate::table::inspect_summary::{OutlineDigest, RecomputedSummary};
 use crate::table::missing_is_corrupt;
 use crate::table::partition::Partition;
-use crate::table::parts::{self, Parts, load_partition, read_block};
+use crate::table::parts::{self, TableMetadata, load_partition, read_block};
 use crate::table::properties::FamilyProperties;
-use crate::table::sum::Sum;
-use crate::table::walk::BlockWalk;
+use crate::table::sum::KeyCountSum;
+use crate::table::walk::BlockCursor;
 use crate::table::writer::FileDescriptor;
 use crate::types::Family;
 
@@ -59,7 +57,7 @@ pub(crate) fn inspect(
         is_wanted: true,
     };
     match walk.open() {
-        Ok(parts) => walk.parts(&parts, deep, visit),
+        Ok(metadata) => walk.check_sections(&metadata, deep, visit),
         Err(error) => walk.record_problem(error)?,
     }
     Ok(walk.found)
@@ -76,20 +74,20 @@ struct Inspector<'a> {
 
 /// Counts of one family, to be compared with its properties.
 #[derive(Default)]
-struct Counts {
+struct FamilyCounts {
     records: u64,
     tombstones: u64,
     /// The key and sequence number of the previous record.
     last: Option<(Bytes, u64)>,
     /// The sums and outline recomputed from the records. Set for the client data of a table with
     /// sums.
-    implied: Option<Implied>,
+    recomputed: Option<RecomputedSummary>,
 }
 
 impl Inspector<'_> {
-    /// Reads everything but partitions and data. The birth id (the random id that seeds checksums)
-    /// is taken from the file itself.
-    fn open(&mut self) -> Result<Parts> {
+    /// Reads everything but partitions and data. The unique id, which seeds the checksums, is taken
+    /// from the file itself.
+    fn open(&mut self) -> Result<TableMetadata> {
         let Some(offset) = self.found.bytes.checked_sub(FOOTER_BYTES as u64) else {
             return Err(Error::corrupt(self.path, 0, "file is truncated"));
         };
@@ -97,9 +95,9 @@ impl Inspector<'_> {
         self.file
             .read_exact_at(&mut footer, offset)
             .map_err(|e| missing_is_corrupt(e, self.path, "read"))?;
-        self.descriptor.birth = Footer::claimed_birth(&footer).unwrap_or(0);
+        self.descriptor.birth = Footer::read_unique_id(&footer).unwrap_or(0);
         self.found.birth = self.descriptor.birth;
-        Parts::load(self.file, self.path, &self.descriptor)
+        TableMetadata::load(self.file, self.path, &self.descriptor)
     }
 
     /// Records corruption; returns other errors, which end the inspection.
@@ -119,33 +117,36 @@ impl Inspector<'_> {
         self.found.problems.push(Problem { path, offset, what });
     }
 
-    fn section(&mut self, name: &'static str, handle: Handle, is_checked: bool) {
+    fn section(&mut self, name: &'static str, handle: BlockHandle, is_checked: bool) {
         let offset = handle.offset;
         let bytes = u64::from(handle.bytes);
         self.found.sections.push(Section { name, offset, bytes, is_checked });
     }
 
-    fn parts(&mut self, parts: &Parts, deep: bool, visit: Visit<'_>) {
-        self.describe(parts);
-        let Some(sections) = parts.sections() else {
-            self.report(parts.footer.properties.offset, "blocks of families do not add up");
+    fn check_sections(&mut self, metadata: &TableMetadata, deep: bool, visit: Visit<'_>) {
+        self.describe(metadata);
+        let Some(sections) = metadata.sections() else {
+            self.report(metadata.footer.properties.offset, "blocks of families do not add up");
             return;
         };
         let mut newest = None;
         for section in sections.families.iter().flatten() {
             // Whether this section has sums to check.
-            let is_weighted = parts.top.has_sums() && section.properties.family == Family::Data;
-            let mut counts =
-                Counts { implied: is_weighted.then(Implied::default), ..<_>::default() };
+            let is_counted =
+                metadata.top_index.has_sums() && section.properties.family == Family::Data;
+            let mut counts = FamilyCounts {
+                recomputed: is_counted.then(RecomputedSummary::default),
+                ..<_>::default()
+            };
             let mut is_intact = true;
-            for part in section.parts.clone() {
-                let partition = self.partition(parts, part);
+            for partition_number in section.partitions.clone() {
+                let partition = self.partition(metadata, partition_number);
                 is_intact &= partition.is_some_and(|partition| {
                     self.blocks(&partition, &section.properties, deep, &mut counts, visit)
                 });
             }
-            if let Some(implied) = counts.implied.as_ref().filter(|_| is_intact) {
-                newest = Some(implied.newest.value());
+            if let Some(recomputed) = counts.recomputed.as_ref().filter(|_| is_intact) {
+                newest = Some(recomputed.newest.value());
             }
             let expected = &section.properties;
             let same =
@@ -153,35 +154,45 @@ impl Inspector<'_> {
             if deep && is_intact && !same {
                 let what =
                     format!("the counts of {:?} differ from its properties", expected.family);
-                self.report(parts.footer.properties.offset, what);
+                self.report(metadata.footer.properties.offset, what);
             }
         }
         if let Some(outline) = &sections.outline {
-            let found = self.outline(parts, outline, deep);
+            let found = self.outline(metadata, outline, deep);
             if deep && found.zip(newest).is_some_and(|(found, newest)| found != newest) {
-                self.report(parts.footer.properties.offset, "the outline differs from the data");
+                self.report(metadata.footer.properties.offset, "the outline differs from the data");
             }
         }
         self.found.sections.sort_by_key(|section| section.offset);
     }
 
-    /// Reads a partition, and compares its sums with the one in the top.
-    fn partition(&mut self, parts: &Parts, part: usize) -> Option<Arc<Partition>> {
-        let (handle, _) = parts.top.entry(part)?;
-        let loaded = load_partition(self.file, self.path, &self.descriptor, &parts.top, part);
+    /// Reads a partition, and compares its sums with the one in the top-level index.
+    fn partition(
+        &mut self,
+        metadata: &TableMetadata,
+        partition_number: usize,
+    ) -> Option<Arc<Partition>> {
+        let (handle, _) = metadata.top_index.entry(partition_number)?;
+        let loaded = load_partition(
+            self.file,
+            self.path,
+            &self.descriptor,
+            &metadata.top_index,
+            partition_number,
+        );
         let partition =
             loaded.map_err(|error| self.report(handle.offset, error.to_string())).ok()?;
         self.section("partition", handle, true);
-        let mut sum = Sum::default();
+        let mut sum = KeyCountSum::default();
         partition.blocks().for_each(|number| sum.add(partition.sum(number)));
-        if sum != parts.top.sum(part) {
+        if sum != metadata.top_index.sum(partition_number) {
             self.report(handle.offset, "the sum of a partition differs from those of its blocks");
         }
         Some(partition)
     }
 
     /// Reads a block of the section called `name`.
-    fn block(&mut self, name: &'static str, handle: Handle) -> Option<Block> {
+    fn block(&mut self, name: &'static str, handle: BlockHandle) -> Option<Block> {
         let decode = |content: &[u8]| Block::new(content.into()).map_err(str::to_owned);
         let read = read_block(self.file, self.path, &self.descriptor, handle, decode);
         let block = read.unwrap_or_else(|error| Err(error.to_string()));
@@ -191,10 +202,15 @@ impl Inspector<'_> {
     }
 
     /// Returns the digest of the records of the outline, if all of them can be read.
-    fn outline(&mut self, parts: &Parts, outline: &parts::Section, deep: bool) -> Option<u64> {
-        let (mut digest, mut is_intact) = (Digest::default(), true);
-        for part in outline.parts.clone() {
-            let Some(partition) = self.partition(parts, part) else {
+    fn outline(
+        &mut self,
+        metadata: &TableMetadata,
+        outline: &parts::Section,
+        deep: bool,
+    ) -> Option<u64> {
+        let (mut digest, mut is_intact) = (OutlineDigest::default(), true);
+        for partition_number in outline.partitions.clone() {
+            let Some(partition) = self.partition(metadata, partition_number) else {
                 is_intact = false;
                 continue;
             };
@@ -203,7 +219,7 @@ impl Inspector<'_> {
                     self.section("outline", handle, false);
                     continue;
                 }
-                let mut walk = BlockWalk::new();
+                let mut walk = BlockCursor::new();
                 let block = self.block("outline", handle);
                 is_intact &= block.and_then(|block| walk.enter_forward(block, None)).is_some();
                 while walk.forward() == Some(true) {
@@ -214,21 +230,21 @@ impl Inspector<'_> {
         is_intact.then(|| digest.value())
     }
 
-    fn describe(&mut self, parts: &Parts) {
-        let footer = &parts.footer;
-        self.section("top", footer.top, true);
+    fn describe(&mut self, metadata: &TableMetadata) {
+        let footer = &metadata.footer;
+        self.section("top", footer.top_index, true);
         if footer.tombstones.bytes > 0 {
             self.section("range tombstones", footer.tombstones, true);
         }
         self.section("properties", footer.properties, true);
         let offset = self.found.bytes - FOOTER_BYTES as u64;
-        self.section("footer", Handle { offset, bytes: FOOTER_BYTES as u32 }, true);
-        let properties = &parts.properties;
+        self.section("footer", BlockHandle { offset, bytes: FOOTER_BYTES as u32 }, true);
+        let properties = &metadata.properties;
         self.found.floor = properties.floor;
         self.found.format = footer.version;
         self.found.garbage = properties.garbage;
         self.found.span_epoch = properties.span_epoch;
-        self.found.range_tombstones = properties.ranges;
+        self.found.range_tombstones = properties.range_tombstones;
         self.found.blobs = properties.blobs.iter().map(|used| (used.file, used.bytes)).collect();
         self.found.families = properties.families.iter().map(family).collect();
     }
@@ -239,7 +255,7 @@ impl Inspector<'_> {
         partition: &Partition,
         expected: &FamilyProperties,
         deep: bool,
-        counts: &mut Counts,
+        counts: &mut FamilyCounts,
         visit: Visit<'_>,
     ) -> bool {
         let mut is_intact = true;
@@ -251,14 +267,15 @@ impl Inspector<'_> {
             }
             let Some(block) = self.block("data", handle) else {
                 // The next readable record is not the next older one: sums cannot be checked.
-                (is_intact, counts.implied) = (false, None);
+                (is_intact, counts.recomputed) = (false, None);
                 continue;
             };
             let mut context =
                 BlockContext { partition, expected, seqs, offset: handle.offset, counts };
             is_intact &= self.records(block, &mut context, visit);
-            let implied = counts.implied.as_mut().map(|implied| std::mem::take(&mut implied.sum));
-            if implied.is_some_and(|sum| sum != partition.sum(number)) {
+            let recomputed =
+                counts.recomputed.as_mut().map(|recomputed| std::mem::take(&mut recomputed.sum));
+            if recomputed.is_some_and(|sum| sum != partition.sum(number)) {
                 self.report(handle.offset, "the sum of a block differs from its records");
             }
         }
@@ -266,7 +283,7 @@ impl Inspector<'_> {
     }
 
     fn records(&mut self, block: Block, context: &mut BlockContext<'_>, visit: Visit<'_>) -> bool {
-        let mut walk = BlockWalk::new();
+        let mut walk = BlockCursor::new();
         let mut more = walk.enter_forward(block, None).and_then(|()| walk.forward());
         while more == Some(true) {
             let (Some(parsed), Some(stored)) = (walk.record(), walk.stored()) else {
@@ -278,7 +295,7 @@ impl Inspector<'_> {
             if let Some(what) = context.contradiction(walk.key(), seq) {
                 self.report(context.offset, what);
             }
-            if context.counts.implied.as_mut().is_some_and(|implied| !implied.add(&walk)) {
+            if context.counts.recomputed.as_mut().is_some_and(|recomputed| !recomputed.add(&walk)) {
                 self.report(
                     context.offset,
                     "a record contradicts the `existed` bit of the next one",
@@ -292,14 +309,16 @@ impl Inspector<'_> {
             }
             let key = Bytes::copy_from_slice(walk.key());
             context.counts.last = Some((key.clone(), seq));
-            if let Stored::Blob(at) = stored {
+            if let StoredValue::Blob(at) = stored {
                 self.found.references.push((at.file, at.handle.offset, at.handle.bytes, at.raw));
             }
             if self.is_wanted {
                 let value = match stored {
-                    Stored::Tombstone => InspectedValue::Tombstone,
-                    Stored::Inline(value) => InspectedValue::Inline(Bytes::copy_from_slice(value)),
-                    Stored::Blob(at) => InspectedValue::Blob { file: at.file, bytes: at.raw },
+                    StoredValue::Tombstone => InspectedValue::Tombstone,
+                    StoredValue::Inline(value) => {
+                        InspectedValue::Inline(Bytes::copy_from_slice(value))
+                    }
+                    StoredValue::Blob(at) => InspectedValue::Blob { file: at.file, bytes: at.raw },
                 };
                 let family = context.expected.family;
                 self.is_wanted = visit(InspectedRecord { family, key, seq, ordinal, value });
@@ -319,7 +338,7 @@ struct BlockContext<'a> {
     expected: &'a FamilyProperties,
     seqs: (u64, u64),
     offset: u64,
-    counts: &'a mut Counts,
+    counts: &'a mut FamilyCounts,
 }
 
 impl BlockContext<'_> {

@@ -9,27 +9,28 @@
 
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::table::sum::{Sum, weight};
-use crate::table::walk::BlockWalk;
+use crate::table::sum::{KeyCountSum, count_delta};
+use crate::table::walk::BlockCursor;
 
 /// The sum and the outline that follow from the data records read so far.
 #[derive(Default)]
-pub(super) struct Implied {
+pub(super) struct RecomputedSummary {
     /// The sum of the current block.
-    pub(super) sum: Sum,
+    pub(super) sum: KeyCountSum,
     /// The digest of the newest record of each key, which the outline must have as well.
-    pub(super) newest: Digest,
+    pub(super) newest: OutlineDigest,
     /// The key and the `existed` bit of the last record.
     last: Option<(Vec<u8>, bool)>,
 }
 
-impl Implied {
+impl RecomputedSummary {
     /// Adds the record at the block iterator `walk`. Returns whether it agrees with the `existed`
     /// bit of the previous record, if that is a newer one of the same key.
-    pub(super) fn add(&mut self, walk: &BlockWalk) -> bool {
+    pub(super) fn add(&mut self, walk: &BlockCursor) -> bool {
         let Some(record) = walk.record() else { return true };
-        // The weight is 1 if the record creates its key, -1 if it deletes it, and otherwise 0.
-        self.sum.add(Sum::of(weight(!record.is_tombstone, walk.existed()), record.seq));
+        // The count delta is 1 if the record creates its key, -1 if it deletes it, and otherwise 0.
+        self.sum
+            .add(KeyCountSum::of(count_delta(!record.is_tombstone, walk.existed()), record.seq));
         let newer = self.last.replace((walk.key().to_vec(), walk.existed()));
         match newer.filter(|(key, _)| key == walk.key()) {
             Some((_, existed)) => existed != record.is_tombstone,
@@ -43,10 +44,10 @@ impl Implied {
 
 /// A digest of records without their values.
 #[derive(Default)]
-pub(super) struct Digest(Xxh3);
+pub(super) struct OutlineDigest(Xxh3);
 
-impl Digest {
-    pub(super) fn add(&mut self, walk: &BlockWalk) {
+impl OutlineDigest {
+    pub(super) fn add(&mut self, walk: &BlockCursor) {
         let Some(record) = walk.record() else { return };
         self.0.update(walk.key());
         // `ordinal` orders the changes that have the same sequence number.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::table::fence::{Fence, Keys};
+use crate::table::fence::{FencePointers, PackedKeys};
 use crate::table::reader::Table;
 use crate::types::Family;
 
@@ -18,7 +18,7 @@ struct FamilyMap {
     /// Number of the first table that has records or range tombstones of the family.
     first: usize,
     /// The largest key of each such table, packed for binary search.
-    largest: Fence,
+    largest: FencePointers,
 }
 
 impl LevelMap {
@@ -26,14 +26,14 @@ impl LevelMap {
     pub(crate) fn new(tables: &[Arc<Table>]) -> Self {
         let of_family = |family| {
             let mut first = None;
-            let mut keys = Keys::default();
+            let mut keys = PackedKeys::default();
             for (number, table) in tables.iter().enumerate() {
                 if let Some(largest) = table.largest_of(family) {
                     first.get_or_insert(number);
                     keys.push(&largest);
                 }
             }
-            let largest = Fence::new(&keys, 0..keys.len());
+            let largest = FencePointers::new(&keys, 0..keys.len());
             FamilyMap { first: first.unwrap_or(0), largest }
         };
         Self { families: Family::ALL.map(of_family) }

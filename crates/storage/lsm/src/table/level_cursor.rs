@@ -9,8 +9,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::error::Result;
+use crate::file_writer::Throttle;
 use crate::read::{Direction, KeyRange};
-use crate::sink::Throttle;
 use crate::table::cursor::{SeqRange, TableSource};
 use crate::table::properties::FamilyProperties;
 use crate::table::reader::Table;

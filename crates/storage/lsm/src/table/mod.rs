@@ -1,13 +1,13 @@
 //! Tables (SSTables): sorted, immutable files of records.
 //!
-//! A *family* is a separate key space, like a column family. The *birth id* is a random id of the
-//! file.
+//! A *family* is a separate key space, like a column family.
 //!
 //! Owns: the table file: blocks, index, filter, properties, footer; reading and writing it.
 //! Must never know: levels, the manifest, what keys mean.
 //! Invariants:
 //! * Records are sorted by family, key, then sequence number descending; a block holds one family.
-//! * Every byte of the file is covered by a checksum seeded with the birth id and its offset.
+//! * Every byte of the file is covered by a checksum seeded with the file's random unique id and
+//!   the offset.
 //! * A length read from the file is checked against a bound before memory is allocated for it.
 //! Source: LevelDB's table format; Putze et al., Cache-, Hash- and Space-Efficient Bloom Filters.
 //!
@@ -15,7 +15,7 @@
 //! offset 0   data blocks            all of a family before the next family
 //!            outline blocks         optional: newest keys without their values (`outline.rs`)
 //!            partition blocks       index and filter of a run of data blocks   (`partition.rs`)
-//!            top block              one entry per partition                    (`top.rs`)
+//!            top-level index block  one entry per partition                    (`top_index.rs`)
 //!            tombstones block       range tombstones, if there are any         (`tombstones.rs`)
 //!            properties block       ranges and counts                          (`properties.rs`)
 //! end − 84   footer                                                            (`format.rs`)
@@ -55,17 +55,17 @@ mod reader;
 mod samples;
 mod sum;
 mod tombstones;
-mod top;
+mod top_index;
 mod verify;
 mod walk;
 mod writer;
 
-pub(crate) use block::Stored;
+pub(crate) use block::StoredValue;
 pub(crate) use cached_blocks::CachedBlocks;
 pub(crate) use cursor::{SeqRange, TableSource};
 pub(crate) use file::{FileContext, TableFile};
 pub(crate) use filter::key_hash;
-pub(crate) use format::{FOOTER_BYTES, Footer, Handle, store_block};
+pub(crate) use format::{BlockHandle, FOOTER_BYTES, Footer, store_block};
 pub(crate) use gaps::{Gap, Gaps};
 pub(crate) use inspect::inspect;
 pub(crate) use level::LevelMap;
@@ -73,10 +73,10 @@ pub(crate) use level_cursor::LevelSource;
 pub(crate) use partition::Partition;
 pub(crate) use parts::{missing_is_corrupt, read_block};
 pub(crate) use properties::{FamilyKey, FamilyProperties};
-pub(crate) use reader::{Indexes, KeyPosition, Lookup, ReadMode, Table, UncachedBlock};
+pub(crate) use reader::{IndexLoading, KeyPosition, Lookup, ReadMode, Table, UncachedBlock};
 pub(crate) use samples::Sample;
-pub(crate) use sum::{Tally, weight};
-pub(crate) use tombstones::PIECES_MAX;
+pub(crate) use sum::{KeyCounter, count_delta};
+pub(crate) use tombstones::FRAGMENTS_MAX;
 pub(crate) use verify::{Verifier, verify_file};
-pub(crate) use walk::BlockWalk;
-pub(crate) use writer::{FileDescriptor, TableWriter, WriterOptions, WrittenWith};
+pub(crate) use walk::BlockCursor;
+pub(crate) use writer::{FileDescriptor, TableWriter, WriteSettings, WriterOptions};

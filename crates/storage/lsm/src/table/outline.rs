@@ -18,11 +18,11 @@
 use std::ops::Range;
 
 use crate::blob::BlobRef;
-use crate::table::block::Stored;
+use crate::table::block::StoredValue;
 use crate::tombstone::Stamp;
 
 /// The size of an outline is at most that of the table's data divided by this.
-const DATA_SHARE: u64 = 8;
+const DATA_DIVISOR: u64 = 8;
 /// Bytes by which it may exceed that share while the table is being written, since short records
 /// may come first.
 const SLACK_BYTES: u64 = 64 << 10;
@@ -35,14 +35,14 @@ const FIXED_BYTES: u64 = 8;
 /// The outline of a table that is being written. It is kept in memory until the data is complete.
 #[derive(Default)]
 pub(super) struct OutlineBuilder {
-    records: Vec<Outlined>,
+    records: Vec<OutlineRecord>,
     /// Keys and heads.
     bytes: Vec<u8>,
     /// References to large values whose heads are not known.
     references: Vec<BlobRef>,
 }
 
-struct Outlined {
+struct OutlineRecord {
     key: Range<usize>,
     /// Sequence number, and position among the records of that number.
     stamp: Stamp,
@@ -60,33 +60,33 @@ enum Value {
 
 impl OutlineBuilder {
     /// Adds the newest record of the next key.
-    pub(super) fn add(&mut self, key: &[u8], stamp: Stamp, head: Stored<'_>) {
+    pub(super) fn add(&mut self, key: &[u8], stamp: Stamp, head: StoredValue<'_>) {
         let key_range = self.bytes.len()..self.bytes.len() + key.len();
         self.bytes.extend_from_slice(key);
         let value = match head {
-            Stored::Tombstone => Value::Tombstone,
-            Stored::Inline(head) => {
+            StoredValue::Tombstone => Value::Tombstone,
+            StoredValue::Inline(head) => {
                 self.bytes.extend_from_slice(head);
                 Value::Head(head.len())
             }
-            Stored::Blob(reference) => {
+            StoredValue::Blob(reference) => {
                 self.references.push(reference);
                 Value::Reference(self.references.len() - 1)
             }
         };
-        self.records.push(Outlined { key: key_range, stamp, value });
+        self.records.push(OutlineRecord { key: key_range, stamp, value });
     }
 
     /// Whether it is small enough relative to `data_bytes` of keys and values.
     pub(super) fn is_worth_writing(&self, data_bytes: u64) -> bool {
-        self.stored_bytes() <= data_bytes / DATA_SHARE
+        self.stored_bytes() <= data_bytes / DATA_DIVISOR
     }
 
     /// Whether it may still turn out small enough.
     pub(super) fn is_worth_continuing(&self, data_bytes: u64) -> bool {
         let memory_bytes =
             self.bytes.len() + size_of_val(&*self.records) + size_of_val(&*self.references);
-        self.stored_bytes() <= data_bytes / DATA_SHARE + SLACK_BYTES
+        self.stored_bytes() <= data_bytes / DATA_DIVISOR + SLACK_BYTES
             && memory_bytes < MEMORY_BYTES_MAX
     }
 
@@ -95,12 +95,12 @@ impl OutlineBuilder {
     }
 
     /// Iterates over the records in order.
-    pub(super) fn records(&self) -> impl Iterator<Item = (&[u8], Stamp, Stored<'_>)> {
-        self.records.iter().map(|Outlined { key, stamp, value }| {
+    pub(super) fn records(&self) -> impl Iterator<Item = (&[u8], Stamp, StoredValue<'_>)> {
+        self.records.iter().map(|OutlineRecord { key, stamp, value }| {
             let value = match *value {
-                Value::Tombstone => Stored::Tombstone,
-                Value::Head(bytes) => Stored::Inline(&self.bytes[key.end..key.end + bytes]),
-                Value::Reference(number) => Stored::Blob(self.references[number]),
+                Value::Tombstone => StoredValue::Tombstone,
+                Value::Head(bytes) => StoredValue::Inline(&self.bytes[key.end..key.end + bytes]),
+                Value::Reference(number) => StoredValue::Blob(self.references[number]),
             };
             (&self.bytes[key.clone()], *stamp, value)
         })
@@ -115,7 +115,7 @@ mod tests {
     fn an_outline_is_given_up_before_it_takes_much_memory() {
         let mut outline = OutlineBuilder::default();
         let add = |seq: &u64| {
-            outline.add(&[0; 1_000], (*seq, 0), Stored::Tombstone);
+            outline.add(&[0; 1_000], (*seq, 0), StoredValue::Tombstone);
             outline.is_worth_continuing(u64::MAX / 2)
         };
         assert!((0..20_000).take_while(add).count() < 17_000);

@@ -10,19 +10,19 @@
 //! The blocks of a partition belong to one column family. If the versions of a key continue in the
 //! next partition, the key is in the filters of both.
 //!
-//! A table is an SSTable of the LSM tree. For each block, the index has its location (`Handle`),
-//! and its lowest and highest sequence number. It may also have a *sum*: the keys that the block
-//! creates minus those that it deletes, so that keys can be counted without reading blocks.
+//! A table is an SSTable of the LSM tree. For each block, the index has its location, and its
+//! lowest and highest sequence number. It may also have a *sum*: the keys that the block creates
+//! minus those that it deletes, so that keys can be counted without reading blocks.
 
 use std::ops::{Deref, Range};
 use std::sync::Arc;
 
 use crate::codec::{Decoder, Encode};
-use crate::table::fence::Fence;
+use crate::table::fence::FencePointers;
 use crate::table::filter::Filter;
-use crate::table::format::Handle;
+use crate::table::format::BlockHandle;
 use crate::table::index::{Index, IndexBuilder};
-use crate::table::sum::Sum;
+use crate::table::sum::KeyCountSum;
 
 /// A partition in memory.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub(crate) struct Partition {
     first: usize,
     filter: Filter,
     /// The separator of each block: a key between its last key and the next block's first.
-    fence: Fence,
+    fence: FencePointers,
     index: Index,
 }
 
@@ -52,7 +52,7 @@ impl Partition {
         let (filter, index) = split().ok_or("partition is truncated")?;
         let filter = Filter::decode(filter)?;
         let (index, separators) = Index::decode(index, data, has_sums)?;
-        let fence = Fence::new(&separators, 0..separators.len());
+        let fence = FencePointers::new(&separators, 0..separators.len());
         Ok(Self { first, filter, fence, index })
     }
 
@@ -71,12 +71,12 @@ impl Partition {
     }
 
     /// Returns the location and the sequence bounds of the block with this number in the table.
-    pub(crate) fn block(&self, number: usize) -> Option<(Handle, (u64, u64))> {
+    pub(crate) fn block(&self, number: usize) -> Option<(BlockHandle, (u64, u64))> {
         self.index.entry(number.checked_sub(self.first)?)
     }
 
     /// Returns the creations minus the deletions in the block with this number in the table.
-    pub(crate) fn sum(&self, number: usize) -> Sum {
+    pub(crate) fn sum(&self, number: usize) -> KeyCountSum {
         self.index.sum(number.wrapping_sub(self.first))
     }
 
@@ -117,14 +117,14 @@ impl PinnedPartition {
 }
 
 /// A partition somewhere in memory.
-pub(crate) enum PartRef<'a> {
+pub(crate) enum PartitionRef<'a> {
     /// Pinned while its table is open.
     Pinned(&'a Arc<Partition>),
     /// Read through the cache.
     Cached(Arc<Partition>),
 }
 
-impl Deref for PartRef<'_> {
+impl Deref for PartitionRef<'_> {
     type Target = Partition;
 
     fn deref(&self) -> &Partition {
@@ -135,7 +135,7 @@ impl Deref for PartRef<'_> {
     }
 }
 
-impl PartRef<'_> {
+impl PartitionRef<'_> {
     /// Returns the partition for as long as the caller needs it.
     pub(crate) fn into_owned(self) -> Arc<Partition> {
         match self {
@@ -152,7 +152,7 @@ pub(crate) struct PartitionBuilder {
     hashes: Vec<u64>,
     seqs: Option<(u64, u64)>,
     /// Creations minus deletions of keys, if the table stores such counts.
-    sum: Option<Sum>,
+    sum: Option<KeyCountSum>,
 }
 
 impl PartitionBuilder {
@@ -169,9 +169,9 @@ impl PartitionBuilder {
     /// Adds a block whose keys were added.
     pub(crate) fn add_block(
         &mut self,
-        handle: Handle,
+        handle: BlockHandle,
         seqs: (u64, u64),
-        sum: Option<Sum>,
+        sum: Option<KeyCountSum>,
         separator: &[u8],
     ) {
         self.index.push(handle, seqs, sum, separator);
@@ -210,7 +210,7 @@ impl PartitionBuilder {
 pub(crate) struct BuiltPartition {
     pub(crate) content: Vec<u8>,
     pub(crate) seqs: (u64, u64),
-    pub(crate) sum: Option<Sum>,
+    pub(crate) sum: Option<KeyCountSum>,
     pub(crate) separator: Vec<u8>,
     pub(crate) blocks: usize,
 }

@@ -1,13 +1,11 @@
 //! Reads and verifies the parts of a table file: the metadata needed to open it, or single blocks.
 //!
 //! A *table* is an SSTable of the LSM tree. A *partition* is the index and filter of some data
-//! blocks, and the *top* indexes the partitions. A *section* is the blocks of one column family, or
-//! of the *outline* (the newest record of each client key with only the first bytes of its value,
-//! for listing keys quickly).
+//! blocks. A *section* is the blocks of one column family, or of the *outline* (the newest record
+//! of each client key with only the first bytes of its value, for listing keys quickly).
 //!
-//! A `FileDescriptor` is the manifest's entry for the file. Its `birth` is the file's random id,
-//! which seeds the checksums. A `Handle` is the offset and length of a block. *Sums* are the
-//! counts of keys that newer formats store in the indexes.
+//! A `FileDescriptor` is the manifest's entry for the file. *Sums* are the counts of keys that
+//! newer formats store in the indexes.
 
 use std::cell::RefCell;
 use std::ops::Range;
@@ -18,12 +16,14 @@ use holdfast_env::File;
 
 use crate::error::{Error, Result};
 use crate::limits::{BLOCK_BYTES_MAX, TABLE_BYTES_MAX};
-use crate::table::fence::{Fence, Keys};
-use crate::table::format::{FOOTER_BYTES, Footer, Handle, VERSION_WITH_SUMS, grow_to, load_block};
+use crate::table::fence::{FencePointers, PackedKeys};
+use crate::table::format::{
+    BlockHandle, FOOTER_BYTES, Footer, VERSION_WITH_SUMS, grow_to, load_block,
+};
 use crate::table::partition::Partition;
 use crate::table::properties::{FamilyProperties, Properties};
 use crate::table::tombstones::TableTombstones;
-use crate::table::top::Top;
+use crate::table::top_index::TopIndex;
 use crate::table::writer::FileDescriptor;
 use crate::types::Family;
 
@@ -31,9 +31,9 @@ use crate::types::Family;
 #[derive(Debug)]
 pub(super) struct Section {
     /// The numbers of its partitions.
-    pub(super) parts: Range<usize>,
+    pub(super) partitions: Range<usize>,
     /// The separators (upper key bounds) of these partitions, packed for binary search.
-    pub(super) fence: Fence,
+    pub(super) fence: FencePointers,
     pub(super) blocks: Range<usize>,
     pub(super) properties: FamilyProperties,
 }
@@ -47,16 +47,16 @@ pub(super) struct Sections {
 }
 
 /// The parts of a table that are read when it is opened.
-pub(super) struct Parts {
+pub(super) struct TableMetadata {
     descriptor: FileDescriptor,
     pub(super) footer: Footer,
-    pub(super) top: Top,
+    pub(super) top_index: TopIndex,
     pub(super) tombstones: TableTombstones,
-    separators: Keys,
+    separators: PackedKeys,
     pub(super) properties: Properties,
 }
 
-impl Parts {
+impl TableMetadata {
     pub(super) fn load(file: &dyn File, path: &Path, descriptor: &FileDescriptor) -> Result<Self> {
         let actual = file.len().map_err(|e| Error::io("measure", path, e))?;
         if actual != descriptor.bytes || actual > TABLE_BYTES_MAX || actual < FOOTER_BYTES as u64 {
@@ -66,14 +66,15 @@ impl Parts {
         let mut bytes = [0; FOOTER_BYTES];
         file.read_exact_at(&mut bytes, footer_offset).map_err(|e| Error::io("read", path, e))?;
         let footer = Footer::decode(&bytes, actual, descriptor.birth).map_err(|what| {
-            let newer = Footer::newer(path, &bytes, footer_offset);
+            let newer = Footer::newer_format_error(path, &bytes, footer_offset);
             newer.unwrap_or_else(|| Error::corrupt(path, footer_offset, what))
         })?;
         let load = |handle| read_block(file, path, descriptor, handle, <[u8]>::to_vec);
-        let damaged = |handle: Handle| move |what| Error::corrupt(path, handle.offset, what);
+        let damaged = |handle: BlockHandle| move |what| Error::corrupt(path, handle.offset, what);
         let has_sums = footer.version >= VERSION_WITH_SUMS;
-        let (top, separators) = Top::decode(&load(footer.top)?, footer.top.offset, has_sums)
-            .map_err(damaged(footer.top))?;
+        let (top_index, separators) =
+            TopIndex::decode(&load(footer.top_index)?, footer.top_index.offset, has_sums)
+                .map_err(damaged(footer.top_index))?;
         let properties =
             Properties::decode(&load(footer.properties)?).map_err(damaged(footer.properties))?;
         let tombstones = match footer.tombstones.bytes {
@@ -81,25 +82,28 @@ impl Parts {
             _ => TableTombstones::decode(&load(footer.tombstones)?)
                 .map_err(damaged(footer.tombstones))?,
         };
-        // `ranges` is the number of range tombstone fragments (`pieces`) that the table must have.
-        if tombstones.pieces().count() as u64 != properties.ranges {
+        // The properties count the fragments of range tombstones that the table must have.
+        if tombstones.fragments().count() as u64 != properties.range_tombstones {
             let offset = footer.properties.offset;
             return Err(Error::corrupt(path, offset, "range tombstones do not add up"));
         }
-        Ok(Self { descriptor: *descriptor, footer, top, separators, tombstones, properties })
+        Ok(Self { descriptor: *descriptor, footer, top_index, separators, tombstones, properties })
     }
 
     /// Reads all partitions, in large pieces.
     pub(super) fn partitions(&self, file: &dyn File, path: &Path) -> Result<Vec<Arc<Partition>>> {
         const READ_BYTES: u64 = 1 << 20;
         let (mut buffer, mut start, mut scratch) = (Vec::new(), 0, Vec::new());
-        let mut partitions = Vec::with_capacity(self.top.len());
-        for (part, handle) in (0..self.top.len()).filter_map(|p| Some((p, self.top.entry(p)?.0))) {
+        let mut partitions = Vec::with_capacity(self.top_index.len());
+        for (partition_number, handle) in
+            (0..self.top_index.len()).filter_map(|p| Some((p, self.top_index.entry(p)?.0)))
+        {
             if handle.bytes as usize > BLOCK_BYTES_MAX {
                 return Err(Error::corrupt(path, handle.offset, "block is too long"));
             }
             if handle.end() > start + buffer.len() as u64 {
-                let end = self.footer.top.offset.min(handle.offset + READ_BYTES).max(handle.end());
+                let end =
+                    self.footer.top_index.offset.min(handle.offset + READ_BYTES).max(handle.end());
                 start = handle.offset;
                 buffer.resize(usize::try_from(end - start).unwrap_or(0), 0);
                 file.read_exact_at(&mut buffer, start)
@@ -110,7 +114,7 @@ impl Parts {
             let stored = stored.unwrap_or_default();
             let content = load_block(stored, self.descriptor.birth, handle.offset, &mut scratch)
                 .map_err(|what| Error::corrupt(path, handle.offset, what))?;
-            partitions.push(decode_partition(content, path, &self.top, part)?);
+            partitions.push(decode_partition(content, path, &self.top_index, partition_number)?);
         }
         Ok(partitions)
     }
@@ -118,21 +122,25 @@ impl Parts {
     /// Returns the partitions and blocks of each family and of the outline; `None` if the counts
     /// contradict each other.
     pub(super) fn sections(&self) -> Option<Sections> {
-        let (mut block, mut part) = (0, 0);
+        let (mut block, mut partition_number) = (0, 0);
         let mut next = |blocks: u32, properties: &FamilyProperties| {
-            let (first_block, first_part) = (block, part);
+            let (first_block, first_partition) = (block, partition_number);
             block += blocks as usize;
-            while part < self.top.len() && self.top.blocks(part).0.end <= block {
-                part += 1;
+            while partition_number < self.top_index.len()
+                && self.top_index.blocks(partition_number).0.end <= block
+            {
+                partition_number += 1;
             }
             // A partition never holds blocks of two sections.
-            if part == first_part || self.top.blocks(part - 1).0.end != block {
+            if partition_number == first_partition
+                || self.top_index.blocks(partition_number - 1).0.end != block
+            {
                 return None;
             }
-            let parts = first_part..part;
-            let fence = Fence::new(&self.separators, parts.clone());
+            let partitions = first_partition..partition_number;
+            let fence = FencePointers::new(&self.separators, partitions.clone());
             let properties = properties.clone();
-            Some(Section { parts, fence, blocks: first_block..block, properties })
+            Some(Section { partitions, fence, blocks: first_block..block, properties })
         };
         let mut families = [const { None }; Family::COUNT];
         for properties in &self.properties.families {
@@ -144,7 +152,7 @@ impl Parts {
             0 => None,
             blocks => Some(Box::new(next(blocks, data?)?)),
         };
-        (part == self.top.len()).then_some(Sections { families, outline })
+        (partition_number == self.top_index.len()).then_some(Sections { families, outline })
     }
 }
 
@@ -152,21 +160,26 @@ pub(super) fn load_partition(
     file: &dyn File,
     path: &Path,
     descriptor: &FileDescriptor,
-    top: &Top,
-    part: usize,
+    top_index: &TopIndex,
+    partition_number: usize,
 ) -> Result<Arc<Partition>> {
-    let Some((handle, _)) = top.entry(part) else {
+    let Some((handle, _)) = top_index.entry(partition_number) else {
         return Err(Error::corrupt(path, 0, "table has no such partition"));
     };
     read_block(file, path, descriptor, handle, |content| {
-        decode_partition(content, path, top, part)
+        decode_partition(content, path, top_index, partition_number)
     })?
 }
 
-fn decode_partition(content: &[u8], path: &Path, top: &Top, part: usize) -> Result<Arc<Partition>> {
-    let offset = top.entry(part).map_or(0, |(handle, _)| handle.offset);
-    let (blocks, data) = top.blocks(part);
-    match Partition::decode(content, blocks.start, data, top.has_sums()) {
+fn decode_partition(
+    content: &[u8],
+    path: &Path,
+    top_index: &TopIndex,
+    partition_number: usize,
+) -> Result<Arc<Partition>> {
+    let offset = top_index.entry(partition_number).map_or(0, |(handle, _)| handle.offset);
+    let (blocks, data) = top_index.blocks(partition_number);
+    match Partition::decode(content, blocks.start, data, top_index.has_sums()) {
         Ok(partition) if partition.blocks() == blocks => Ok(Arc::new(partition)),
         Ok(_) => Err(Error::corrupt(path, offset, "partition has the wrong blocks")),
         Err(what) => Err(Error::corrupt(path, offset, what)),
@@ -193,7 +206,7 @@ pub(crate) fn read_block<T>(
     file: &dyn File,
     path: &Path,
     descriptor: &FileDescriptor,
-    handle: Handle,
+    handle: BlockHandle,
     take: impl FnOnce(&[u8]) -> T,
 ) -> Result<T> {
     if handle.bytes as usize > BLOCK_BYTES_MAX {

@@ -4,7 +4,7 @@
 //! * The *watermark* is the oldest revision (sequence number) that must stay readable.
 //! * The *span epoch* increases with each split of the shard that the engine stores.
 //! * A *family* is a column family. *Data* keys are those of clients, and keep old versions.
-//! * A *piece* is a range tombstone, or a fragment of one where it overlaps others.
+//! * Overlapping range tombstones are cut into *fragments*.
 //! * A *blob file* holds large values, to which the table refers.
 //! * The *outline* is an optional section for fast listing. It has the newest record of each data
 //!   key, with only the first bytes of its value.
@@ -15,8 +15,9 @@
 //!   8  garbage         u64   tombstones and shadowed versions of data keys
 //!  16  reclaimable_at  u64   all of them can go once the watermark has reached this revision
 //!  24  span_epoch      u64   epoch of the span it was written with, 0 for none
-//!  32  ranges          u64   pieces of range tombstones
-//!  40  ranges_gone_at  u64   all of them can go once the watermark has reached this revision
+//!  32  range_tombstones  u64   number of their fragments
+//!  40  range_tombstones_obsolete_at  u64
+//!                              all of them can go once the watermark has reached this revision
 //!  48  families        u32
 //!  52  per family, in order:
 //!        family        u8
@@ -73,8 +74,8 @@ pub(crate) struct Properties {
     pub(crate) garbage: u64,
     pub(crate) reclaimable_at: u64,
     pub(crate) span_epoch: u64,
-    pub(crate) ranges: u64,
-    pub(crate) ranges_gone_at: u64,
+    pub(crate) range_tombstones: u64,
+    pub(crate) range_tombstones_obsolete_at: u64,
     pub(crate) families: Vec<FamilyProperties>,
     pub(crate) blobs: Vec<BlobUse>,
     /// Expiry times of the data, values in blob files included.
@@ -94,11 +95,12 @@ impl Properties {
         data.map(|f| f.tombstones).sum()
     }
 
-    /// Counts a piece of a range tombstone.
-    pub(crate) fn count_range(&mut self, family: Family, seq: u64) {
-        self.ranges += 1;
+    /// Counts a fragment of a range tombstone.
+    pub(crate) fn count_range_tombstone(&mut self, family: Family, seq: u64) {
+        self.range_tombstones += 1;
         if family.keeps_versions() {
-            self.ranges_gone_at = self.ranges_gone_at.max(seq.saturating_add(1));
+            self.range_tombstones_obsolete_at =
+                self.range_tombstones_obsolete_at.max(seq.saturating_add(1));
         }
     }
 
@@ -116,8 +118,8 @@ impl Properties {
         out.put_u64(self.garbage);
         out.put_u64(self.reclaimable_at);
         out.put_u64(self.span_epoch);
-        out.put_u64(self.ranges);
-        out.put_u64(self.ranges_gone_at);
+        out.put_u64(self.range_tombstones);
+        out.put_u64(self.range_tombstones_obsolete_at);
         out.put_u32(u32::try_from(self.families.len()).expect("six families"));
         for f in &self.families {
             out.put_u8(f.family.byte());
@@ -144,7 +146,7 @@ impl Properties {
         let mut decoder = Decoder::new(content);
         let properties = Self::fields(&mut decoder).ok_or("properties are truncated")?;
         let sorted = properties.families.is_sorted_by(|a, b| a.family < b.family);
-        let is_empty = properties.families.is_empty() && properties.ranges == 0;
+        let is_empty = properties.families.is_empty() && properties.range_tombstones == 0;
         if !decoder.is_empty() || !sorted || is_empty {
             return Err("properties are malformed");
         }
@@ -157,8 +159,8 @@ impl Properties {
             garbage: decoder.u64()?,
             reclaimable_at: decoder.u64()?,
             span_epoch: decoder.u64()?,
-            ranges: decoder.u64()?,
-            ranges_gone_at: decoder.u64()?,
+            range_tombstones: decoder.u64()?,
+            range_tombstones_obsolete_at: decoder.u64()?,
             families: Vec::new(),
             blobs: Vec::new(),
             expiry: ExpiryHistogram::default(),

@@ -1,12 +1,12 @@
 //! An open table file, and point lookups in it.
 //!
-//! A lookup searches the *top* (the top-level index) for a *partition* (the index and Bloom filter
-//! of some blocks), checks the filter, and reads one data block. The top and the properties stay in
-//! memory. Partitions are pinned in memory or cached, and blocks are cached. Each *family* (column
-//! family) has its own section of blocks and partitions.
+//! A lookup searches the top-level index for a *partition* (the index and Bloom filter of some
+//! blocks), checks the filter, and reads one data block. The top-level index and the properties
+//! stay in memory. Partitions are pinned in memory or cached, and blocks are cached. Each *family*
+//! (column family) has its own section of blocks and partitions.
 //!
 //! A table is an SSTable of the LSM tree. Its *properties* are its statistics, and *blob files*
-//! hold its large values. A `Handle` is the location of a block in the file.
+//! hold its large values.
 
 use std::fmt;
 use std::ops::Range;
@@ -19,29 +19,29 @@ use holdfast_env::File;
 
 use crate::blob::{BlobFile, BlobRef};
 use crate::deletion_queue::Obsolete;
-use crate::early::FULL_WEIGHT;
+use crate::early::LEVEL0_FULL_WEIGHT;
 use crate::error::{Error, Result};
+use crate::file_writer::Throttle;
 use crate::shared::{BlockKey, IndexPriority, Shared};
-use crate::sink::Throttle;
-use crate::table::block::{Block, BlockSearch, Parsed, Stored};
+use crate::table::block::{Block, BlockSearch, ParsedRecord, StoredValue};
 use crate::table::cached_blocks::CachedBlocks;
 use crate::table::file::{FileContext, TableFile};
 use crate::table::filter::{Filter, key_hash};
-use crate::table::format::{Handle, load_block};
+use crate::table::format::{BlockHandle, load_block};
 use crate::table::gaps::Gaps;
-use crate::table::partition::{PartRef, Partition, PinnedPartition};
+use crate::table::partition::{Partition, PartitionRef, PinnedPartition};
 use crate::table::parts::{
-    Parts, Section, Sections, load_partition, missing_is_corrupt, read_block, with_scratch,
+    Section, Sections, TableMetadata, load_partition, missing_is_corrupt, read_block, with_scratch,
 };
 use crate::table::properties::{FamilyKey, FamilyProperties, Properties};
 use crate::table::tombstones::TableTombstones;
-use crate::table::top::Top;
+use crate::table::top_index::TopIndex;
 use crate::table::writer::FileDescriptor;
-use crate::tombstone::{Fragments, RangeTombstone};
+use crate::tombstone::{FragmentedTombstones, RangeTombstone};
 use crate::types::{Family, Placeholder, Record};
 
 /// Longest block that a thread which must not wait reads from the page cache, bytes.
-const RESIDENT_BYTES_MAX: u32 = 16 << 10;
+const PAGE_CACHE_READ_BYTES_MAX: u32 = 16 << 10;
 
 /// Whether a read may wait for the disk.
 #[derive(Clone, Copy, Debug)]
@@ -62,7 +62,7 @@ impl ReadMode {
 
 /// The time at which a table below level 0 reads its index and filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Indexes {
+pub(crate) enum IndexLoading {
     /// During `Table::open`, if the node has memory for them.
     Eager,
     /// At their first use, so that opening takes no longer for a table with many keys.
@@ -83,11 +83,11 @@ pub(crate) enum Lookup {
 /// A data block that is not in memory.
 pub(crate) struct UncachedBlock {
     pub(crate) table: Arc<Table>,
-    pub(crate) handle: Handle,
+    pub(crate) handle: BlockHandle,
 }
 
 /// A function that returns the blob file with a number, for a table that refers to it.
-pub(crate) type BlobsOf<'a> = &'a dyn Fn(u64) -> Option<Arc<BlobFile>>;
+pub(crate) type BlobFileLookup<'a> = &'a dyn Fn(u64) -> Option<Arc<BlobFile>>;
 
 /// An open table file.
 pub(crate) struct Table {
@@ -96,7 +96,7 @@ pub(crate) struct Table {
     context: FileContext,
     /// The id under which its blocks and the open file are cached.
     cache_id: u64,
-    top: Top,
+    top_index: TopIndex,
     /// The pinned partitions, one slot for each; the others go through the cache.
     pinned: Box<[OnceLock<PinnedPartition>]>,
     /// Bytes of the pinned partitions, which are charged to the node's memory budget.
@@ -112,9 +112,9 @@ pub(crate) struct Table {
     largest: FamilyKey,
     /// Runs of deleted keys that scans can skip, once a background job has searched for them.
     gaps: OnceLock<Gaps>,
-    counts: Counts,
+    counts: ReadStats,
     /// The share that it contributes to the threshold for compacting level 0.
-    weight: AtomicU64,
+    level0_weight: AtomicU64,
 }
 
 /// The position in a table's index at which the lookup of a key continues.
@@ -151,7 +151,7 @@ impl KeyPosition<'_> {
 /// here, so nothing else may share these cache lines.
 #[derive(Default)]
 #[repr(align(128))]
-struct Counts {
+struct ReadStats {
     checks: AtomicU64,
     useful: AtomicU64,
     /// Whether a reader has needed a block of client data since the table was opened.
@@ -176,26 +176,26 @@ impl Table {
         file: Arc<TableFile>,
         descriptor: FileDescriptor,
         level: usize,
-        blobs: BlobsOf<'_>,
-        indexes: Indexes,
+        blobs: BlobFileLookup<'_>,
+        indexes: IndexLoading,
     ) -> Result<Self> {
         let context = file.context().clone();
         let path = file.path();
         let handle = file.get()?;
-        let parts = Parts::load(handle.as_ref(), path, &descriptor)?;
+        let metadata = TableMetadata::load(handle.as_ref(), path, &descriptor)?;
         let priority = match level {
             0 => IndexPriority::Always,
-            _ if partition_bytes(&parts.top) <= context.resident_index_bytes => {
+            _ if partition_bytes(&metadata.top_index) <= context.resident_index_bytes => {
                 IndexPriority::Preferred
             }
             _ => IndexPriority::Ordinary,
         };
         let (pinned, pinned_bytes) = match indexes {
-            Indexes::Lazy if level > 0 => none_pinned(&parts),
-            _ => pin_partitions(&context.shared, &parts, handle.as_ref(), path, priority)?,
+            IndexLoading::Lazy if level > 0 => none_pinned(&metadata),
+            _ => pin_partitions(&context.shared, &metadata, handle.as_ref(), path, priority)?,
         };
-        let sections = parts.sections().ok_or_else(|| {
-            let offset = parts.footer.properties.offset;
+        let sections = metadata.sections().ok_or_else(|| {
+            let offset = metadata.footer.properties.offset;
             Error::corrupt(path, offset, "blocks of families do not add up")
         })?;
         let edge = |f: Option<&FamilyProperties>, max: bool| {
@@ -204,17 +204,17 @@ impl Table {
                 key: if max { f.key_max.clone() } else { f.key_min.clone() },
             })
         };
-        let families = &parts.properties.families;
-        let hidden = parts.tombstones.bounds();
+        let families = &metadata.properties.families;
+        let hidden = metadata.tombstones.bounds();
         let smallest = edge(families.first(), false).into_iter().chain(hidden.clone().map(|b| b.0));
         let largest = edge(families.last(), true).into_iter().chain(hidden.map(|b| b.1));
         let (Some(smallest), Some(largest)) = (smallest.min(), largest.max()) else {
             return Err(Error::corrupt(path, 0, "table is empty"));
         };
         let blobs: Option<Vec<_>> =
-            parts.properties.blobs.iter().map(|used| blobs(used.file)).collect();
+            metadata.properties.blobs.iter().map(|used| blobs(used.file)).collect();
         let blobs = blobs.ok_or_else(|| {
-            let offset = parts.footer.properties.offset;
+            let offset = metadata.footer.properties.offset;
             Error::corrupt(path, offset, "blob file is not in the manifest")
         })?;
         Ok(Self {
@@ -223,32 +223,33 @@ impl Table {
             cache_id: file.cache_id(),
             file,
             context,
-            top: parts.top,
+            top_index: metadata.top_index,
             pinned,
             pinned_bytes,
             priority,
             sections,
-            properties: parts.properties,
-            tombstones: parts.tombstones,
+            properties: metadata.properties,
+            tombstones: metadata.tombstones,
             smallest,
             largest,
             gaps: OnceLock::new(),
-            counts: Counts::default(),
-            weight: AtomicU64::new(FULL_WEIGHT),
+            counts: ReadStats::default(),
+            level0_weight: AtomicU64::new(LEVEL0_FULL_WEIGHT),
         })
     }
 
     /// Opens the same file again as a table of `level`; its cached blocks stay in use.
     pub(crate) fn at_level(&self, level: usize) -> Result<Self> {
         let blobs = |number| self.blobs.iter().find(|b| b.number() == number).cloned();
-        let table = Self::open(self.file.clone(), self.descriptor, level, &blobs, Indexes::Eager)?;
+        let table =
+            Self::open(self.file.clone(), self.descriptor, level, &blobs, IndexLoading::Eager)?;
         table.counts.is_read.store(self.is_read(), Ordering::Relaxed);
         Ok(table)
     }
 
     /// Reads the parts of the file that every opening reads, and discards them.
     pub(crate) fn read_metadata(&self) -> Result<()> {
-        Parts::load(self.file()?.as_ref(), self.path(), &self.descriptor).map(drop)
+        TableMetadata::load(self.file()?.as_ref(), self.path(), &self.descriptor).map(drop)
     }
 
     pub(crate) fn descriptor(&self) -> &FileDescriptor {
@@ -273,7 +274,7 @@ impl Table {
 
     /// The range tombstones of `family`.
     #[inline]
-    pub(crate) fn tombstones(&self, family: Family) -> Option<&Fragments> {
+    pub(crate) fn tombstones(&self, family: Family) -> Option<&FragmentedTombstones> {
         self.tombstones.family(family)
     }
 
@@ -305,8 +306,8 @@ impl Table {
     /// `mode` forbids disk reads.
     pub(crate) fn blob(&self, reference: BlobRef, mode: ReadMode) -> Result<Option<Bytes>> {
         match mode {
-            ReadMode::SkipBlobs(stand_in) => {
-                Ok(Some(stand_in(reference.expires_at, reference.raw as usize)))
+            ReadMode::SkipBlobs(blob_placeholder) => {
+                Ok(Some(blob_placeholder(reference.expires_at, reference.raw as usize)))
             }
             _ => self.blob_file(reference)?.read(reference, mode),
         }
@@ -329,14 +330,14 @@ impl Table {
         Ok(file)
     }
 
-    pub(crate) fn top(&self) -> &Top {
-        &self.top
+    pub(crate) fn top_index(&self) -> &TopIndex {
+        &self.top_index
     }
 
     /// Memory held by filter and index outside the cache, bytes.
     pub(crate) fn resident_bytes(&self) -> (u64, u64) {
         let mut filter = 0;
-        let mut index = self.top.bytes() + self.tombstones.bytes();
+        let mut index = self.top_index.bytes() + self.tombstones.bytes();
         for pinned in self.pinned.iter().filter_map(OnceLock::get) {
             let bytes = pinned.partition().bytes();
             (filter, index) = (filter + bytes.0, index + bytes.1);
@@ -346,16 +347,16 @@ impl Table {
 
     /// Length of its partitions, bytes.
     pub(crate) fn partition_bytes(&self) -> u64 {
-        partition_bytes(&self.top)
+        partition_bytes(&self.top_index)
     }
 
     /// Returns the end of each partition, and the bytes of the data it describes.
     pub(crate) fn partition_ends(&self) -> Vec<(FamilyKey, u64)> {
-        let mut ends = Vec::with_capacity(self.top.len());
+        let mut ends = Vec::with_capacity(self.top_index.len());
         for section in self.sections.families.iter().flatten() {
-            for (number, part) in section.parts.clone().enumerate() {
+            for (number, partition_number) in section.partitions.clone().enumerate() {
                 let key = Bytes::from(section.fence.key(number));
-                let (_, data) = self.top.blocks(part);
+                let (_, data) = self.top_index.blocks(partition_number);
                 let end = FamilyKey { family: section.properties.family, key };
                 ends.push((end, data.end - data.start));
             }
@@ -371,12 +372,12 @@ impl Table {
 
     /// Returns its weight in level 0: see `early.rs`. It is not stored, so a table that is opened
     /// has its full weight.
-    pub(crate) fn weight(&self) -> u64 {
-        self.weight.load(Ordering::Relaxed)
+    pub(crate) fn level0_weight(&self) -> u64 {
+        self.level0_weight.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn set_weight(&self, weight: u64) {
-        self.weight.store(weight, Ordering::Relaxed);
+    pub(crate) fn set_level0_weight(&self, level0_weight: u64) {
+        self.level0_weight.store(level0_weight, Ordering::Relaxed);
     }
 
     /// Whether a reader has needed a block of the data since the table was written or opened.
@@ -423,7 +424,7 @@ impl Table {
 
     /// Whether its indexes store counts of keys (`sum.rs`).
     pub(crate) fn has_sums(&self) -> bool {
-        self.top.has_sums()
+        self.top_index.has_sums()
     }
 
     pub(super) fn outline(&self) -> Option<&Section> {
@@ -432,11 +433,13 @@ impl Table {
 
     /// Like [`Table::seek`], for any section.
     pub(super) fn seek_in(&self, section: &Section, key: &[u8]) -> Result<usize> {
-        let part = section.parts.start + section.fence.seek(key);
-        if part >= section.parts.end {
+        let partition_number = section.partitions.start + section.fence.seek(key);
+        if partition_number >= section.partitions.end {
             return Ok(section.blocks.end);
         }
-        Ok(self.partition(part, ReadMode::FromDisk)?.map_or(section.blocks.end, |p| p.seek(key)))
+        Ok(self
+            .partition(partition_number, ReadMode::FromDisk)?
+            .map_or(section.blocks.end, |p| p.seek(key)))
     }
 
     /// Returns the statistics of `family`; `None` if the table has no records of it.
@@ -452,24 +455,28 @@ impl Table {
     /// Whether bounds and filter allow that the table has a data key. Waits for the disk.
     pub(super) fn passes_filter(self: &Arc<Self>, key: &[u8]) -> Result<bool> {
         let hash = key_hash(Family::Data, key);
-        let Some((section, part)) = self.locate_key(Family::Data, key, hash).partition_start else {
+        let Some((section, partition_number)) =
+            self.locate_key(Family::Data, key, hash).partition_start
+        else {
             return Ok(false);
         };
-        if !self.may_hold(Family::Data, key) || part >= section.parts.end {
+        if !self.may_hold(Family::Data, key) || partition_number >= section.partitions.end {
             return Ok(false);
         }
-        Ok(self.partition(part, ReadMode::FromDisk)?.is_some_and(|p| p.filter().may_contain(hash)))
+        Ok(self
+            .partition(partition_number, ReadMode::FromDisk)?
+            .is_some_and(|p| p.filter().may_contain(hash)))
     }
 
     /// Whether the table may have a record or a range tombstone for `key`.
     #[inline]
-    pub(crate) fn may_know(&self, family: Family, key: &[u8]) -> bool {
+    pub(crate) fn may_have_record_or_tombstone(&self, family: Family, key: &[u8]) -> bool {
         self.may_hold(family, key) || self.tombstones.family(family).is_some()
     }
 
     /// Returns the largest key of `family` that has a record here or may be hidden.
     pub(crate) fn largest_of(&self, family: Family) -> Option<Bytes> {
-        let hidden = self.tombstones.family(family).and_then(|t| t.pieces().last());
+        let hidden = self.tombstones.family(family).and_then(|t| t.fragments().last());
         let hidden = hidden.map(RangeTombstone::largest);
         self.family(family).map(|f| f.key_max.clone()).max(hidden)
     }
@@ -493,7 +500,7 @@ impl Table {
         hash: u64,
     ) -> KeyPosition<'_> {
         let partition_start = self.section(family).map(|section| {
-            let first = section.parts.start + section.fence.seek(key);
+            let first = section.partitions.start + section.fence.seek(key);
             if let Some(pinned) = self.pinned_at(first) {
                 pinned.filter().prefetch(hash);
             }
@@ -515,23 +522,26 @@ impl Table {
         if seq_max < section.properties.seq_min {
             return Ok(Lookup::Absent);
         }
-        let parts = first..section.parts.end;
-        let pinned = if parts.is_empty() { None } else { self.pinned_at(first) };
+        let candidates = first..section.partitions.end;
+        let pinned = if candidates.is_empty() { None } else { self.pinned_at(first) };
         if pinned.is_some_and(|pinned| self.rules_out(pinned.filter(), hash)) {
             return Ok(Lookup::Absent);
         }
         // Versions of one key may span several partitions; every other search ends in its first.
-        for part in parts {
-            let Some(partition) = self.partition(part, mode)? else {
+        for partition_number in candidates {
+            let Some(partition) = self.partition(partition_number, mode)? else {
                 return Ok(Lookup::NeedsIo(None));
             };
-            if part == first && pinned.is_none() && self.rules_out(partition.filter(), hash) {
+            if partition_number == first
+                && pinned.is_none()
+                && self.rules_out(partition.filter(), hash)
+            {
                 return Ok(Lookup::Absent);
             }
             self.count_read(section.properties.family);
             match self.search(&partition, key, seq_max, mode)? {
-                Searched::Decided(lookup) => return Ok(lookup),
-                Searched::Continues => {}
+                PartitionSearch::Decided(lookup) => return Ok(lookup),
+                PartitionSearch::Continues => {}
             }
         }
         Ok(Lookup::Absent)
@@ -550,8 +560,8 @@ impl Table {
 
     /// Returns a partition if it is pinned.
     #[inline]
-    fn pinned_at(&self, part: usize) -> Option<&PinnedPartition> {
-        self.pinned.get(part).and_then(OnceLock::get)
+    fn pinned_at(&self, partition_number: usize) -> Option<&PinnedPartition> {
+        self.pinned.get(partition_number).and_then(OnceLock::get)
     }
 
     /// Searches the blocks of one partition.
@@ -561,8 +571,8 @@ impl Table {
         key: &[u8],
         seq_max: u64,
         mode: ReadMode,
-    ) -> Result<Searched> {
-        let decided = |lookup| Ok(Searched::Decided(lookup));
+    ) -> Result<PartitionSearch> {
+        let decided = |lookup| Ok(PartitionSearch::Decided(lookup));
         for number in partition.seek(key)..partition.blocks().end {
             let Some((handle, seqs)) = partition.block(number) else { break };
             if seqs.0 <= seq_max {
@@ -578,9 +588,9 @@ impl Table {
                     BlockSearch::Record(found) => {
                         let stored = block.stored(&found).ok_or_else(|| self.damaged(handle))?;
                         let value = match stored {
-                            Stored::Tombstone => return decided(Lookup::Found(None)),
-                            Stored::Inline(_) => return decided(inline(block, found)),
-                            Stored::Blob(reference) => match self.blob(reference, mode)? {
+                            StoredValue::Tombstone => return decided(Lookup::Found(None)),
+                            StoredValue::Inline(_) => return decided(inline(block, found)),
+                            StoredValue::Blob(reference) => match self.blob(reference, mode)? {
                                 Some(value) => value,
                                 None => return decided(Lookup::NeedsIo(None)),
                             },
@@ -594,41 +604,49 @@ impl Table {
                 return decided(Lookup::Absent);
             }
         }
-        Ok(Searched::Continues)
+        Ok(PartitionSearch::Continues)
     }
 
     /// Returns the partition; `None` if it is not cached and `mode` forbids disk reads.
     #[inline]
-    pub(crate) fn partition(&self, part: usize, mode: ReadMode) -> Result<Option<PartRef<'_>>> {
-        if let Some(pinned) = self.pinned_at(part) {
-            return Ok(Some(PartRef::Pinned(pinned.partition())));
+    pub(crate) fn partition(
+        &self,
+        partition_number: usize,
+        mode: ReadMode,
+    ) -> Result<Option<PartitionRef<'_>>> {
+        if let Some(pinned) = self.pinned_at(partition_number) {
+            return Ok(Some(PartitionRef::Pinned(pinned.partition())));
         }
-        self.partition_cached(part, mode)
+        self.partition_cached(partition_number, mode)
     }
 
-    fn partition_cached(&self, part: usize, mode: ReadMode) -> Result<Option<PartRef<'_>>> {
-        let Some((handle, _)) = self.top.entry(part) else {
+    fn partition_cached(
+        &self,
+        partition_number: usize,
+        mode: ReadMode,
+    ) -> Result<Option<PartitionRef<'_>>> {
+        let Some((handle, _)) = self.top_index.entry(partition_number) else {
             return Err(Error::corrupt(self.path(), 0, "table has no such partition"));
         };
         let key = BlockKey { cache_id: self.cache_id, offset: handle.offset };
         if let Some(partition) = self.context.shared.cached_partition(&key) {
-            return Ok(Some(PartRef::Cached(partition)));
+            return Ok(Some(PartitionRef::Cached(partition)));
         }
         if !mode.may_wait() {
             return Ok(None);
         }
-        let partition = self.read_partition(part)?;
-        if !self.pin(part, &partition) {
+        let partition = self.read_partition(partition_number)?;
+        if !self.pin(partition_number, &partition) {
             self.context.shared.cache_partition(key, partition.clone());
         }
-        Ok(Some(PartRef::Cached(partition)))
+        Ok(Some(PartitionRef::Cached(partition)))
     }
 
     /// Pins a partition for as long as the table is open, if the node has memory for it.
-    fn pin(&self, part: usize, partition: &Arc<Partition>) -> bool {
+    fn pin(&self, partition_number: usize, partition: &Arc<Partition>) -> bool {
         let bytes = partition.bytes();
         let bytes = (bytes.0 + bytes.1) as u64;
-        let Some(slot) = self.pinned.get(part) else { return false };
+        let Some(slot) = self.pinned.get(partition_number) else { return false };
         if !self.context.shared.pin_index(bytes, self.priority) {
             return false;
         }
@@ -642,22 +660,28 @@ impl Table {
 
     /// Returns a partition without filling the cache: for a caller that reads everything, and
     /// only once.
-    pub(crate) fn partition_once(&self, part: usize) -> Result<Arc<Partition>> {
-        match self.pinned_at(part) {
+    pub(crate) fn partition_once(&self, partition_number: usize) -> Result<Arc<Partition>> {
+        match self.pinned_at(partition_number) {
             Some(pinned) => Ok(pinned.partition().clone()),
-            None => self.read_partition(part),
+            None => self.read_partition(partition_number),
         }
     }
 
-    fn read_partition(&self, part: usize) -> Result<Arc<Partition>> {
+    fn read_partition(&self, partition_number: usize) -> Result<Arc<Partition>> {
         let file = self.file()?;
-        let loaded = load_partition(file.as_ref(), self.path(), &self.descriptor, &self.top, part);
-        self.context.void_if_destroyed(loaded)
+        let loaded = load_partition(
+            file.as_ref(),
+            self.path(),
+            &self.descriptor,
+            &self.top_index,
+            partition_number,
+        );
+        self.context.check_destroyed(loaded)
     }
 
     /// Returns a data block; `None` if it is not cached and `mode` forbids disk reads.
     #[inline]
-    pub(crate) fn block(&self, handle: Handle, mode: ReadMode) -> Result<Option<Block>> {
+    pub(crate) fn block(&self, handle: BlockHandle, mode: ReadMode) -> Result<Option<Block>> {
         let key = BlockKey { cache_id: self.cache_id, offset: handle.offset };
         match self.context.shared.cached_content(&key) {
             Some(content) => self.decode(content, handle).map(Some),
@@ -668,7 +692,7 @@ impl Table {
     fn read_uncached(
         &self,
         key: BlockKey,
-        handle: Handle,
+        handle: BlockHandle,
         mode: ReadMode,
     ) -> Result<Option<Block>> {
         if !mode.may_wait() {
@@ -677,13 +701,13 @@ impl Table {
         let file = self.file()?;
         let take = |content: &[u8]| -> Arc<[u8]> { content.into() };
         let content = read_block(file.as_ref(), self.path(), &self.descriptor, handle, take);
-        let block = self.decode(self.context.void_if_destroyed(content)?, handle)?;
+        let block = self.decode(self.context.check_destroyed(content)?, handle)?;
         self.context.shared.cache_content(key, block.content().clone());
         Ok(Some(block))
     }
 
     /// Reads data blocks that follow each other into the cache, with one read.
-    pub(crate) fn load_blocks(&self, handles: &[Handle]) -> Result<()> {
+    pub(crate) fn load_blocks(&self, handles: &[BlockHandle]) -> Result<()> {
         let (Some(first), Some(last)) = (handles.first(), handles.last()) else { return Ok(()) };
         let bytes = usize::try_from(last.end() - first.offset).unwrap_or(0);
         with_scratch(bytes, |stored, scratch| {
@@ -699,17 +723,24 @@ impl Table {
     /// Reads a data block into the cache if that needs no wait: the block is short and in the page
     /// cache, and the file is open. Returns false otherwise, and leaves it to an ordinary read to
     /// report damage.
-    pub(crate) fn load_resident(&self, handle: Handle) -> bool {
+    pub(crate) fn load_from_page_cache(&self, handle: BlockHandle) -> bool {
         let file = self.context.shared.open_file(self.cache_id);
-        let Some(file) = file.filter(|_| handle.bytes <= RESIDENT_BYTES_MAX) else { return false };
+        let Some(file) = file.filter(|_| handle.bytes <= PAGE_CACHE_READ_BYTES_MAX) else {
+            return false;
+        };
         with_scratch(handle.bytes as usize, |stored, scratch| {
-            file.read_resident(stored, handle.offset)
+            file.read_from_page_cache(stored, handle.offset)
                 && self.cache_stored(handle, stored, scratch).is_ok()
         })
     }
 
     /// Verifies a data block as it is stored in the file, and caches its content.
-    fn cache_stored(&self, handle: Handle, stored: &[u8], scratch: &mut Vec<u8>) -> Result<()> {
+    fn cache_stored(
+        &self,
+        handle: BlockHandle,
+        stored: &[u8],
+        scratch: &mut Vec<u8>,
+    ) -> Result<()> {
         let block = self.block_from(handle, stored, scratch)?;
         let key = BlockKey { cache_id: self.cache_id, offset: handle.offset };
         self.context.shared.cache_content(key, block.content().clone());
@@ -717,7 +748,7 @@ impl Table {
     }
 
     /// Returns a data block if it is cached, for a compaction: this does not count as a use of it.
-    pub(crate) fn peek_block(&self, handle: Handle) -> Result<Option<Block>> {
+    pub(crate) fn peek_block(&self, handle: BlockHandle) -> Result<Option<Block>> {
         let key = BlockKey { cache_id: self.cache_id, offset: handle.offset };
         let content = self.context.shared.peek_content(&key);
         content.map(|content| self.decode(content, handle)).transpose()
@@ -726,7 +757,7 @@ impl Table {
     /// Decodes a data block from `stored`, its bytes as in the file; leaves the cache alone.
     pub(crate) fn block_from(
         &self,
-        handle: Handle,
+        handle: BlockHandle,
         stored: &[u8],
         scratch: &mut Vec<u8>,
     ) -> Result<Block> {
@@ -736,18 +767,18 @@ impl Table {
     }
 
     #[inline]
-    fn decode(&self, content: Arc<[u8]>, handle: Handle) -> Result<Block> {
+    fn decode(&self, content: Arc<[u8]>, handle: BlockHandle) -> Result<Block> {
         Block::new(content).map_err(|what| Error::corrupt(self.path(), handle.offset, what))
     }
 
     /// Fills `buffer` with the file's bytes at `offset`, without verifying them.
     pub(crate) fn read_raw(&self, offset: u64, buffer: &mut [u8]) -> Result<()> {
         let read = self.file()?.read_exact_at(buffer, offset);
-        self.context.void_if_destroyed(read.map_err(|e| missing_is_corrupt(e, self.path(), "read")))
+        self.context.check_destroyed(read.map_err(|e| missing_is_corrupt(e, self.path(), "read")))
     }
 
     /// Returns the error for a block that cannot be decoded.
-    pub(crate) fn damaged(&self, handle: Handle) -> Error {
+    pub(crate) fn damaged(&self, handle: BlockHandle) -> Error {
         Error::corrupt(self.path(), handle.offset, "block is malformed")
     }
 
@@ -757,8 +788,11 @@ impl Table {
 }
 
 /// Length of all partitions, bytes.
-fn partition_bytes(top: &Top) -> u64 {
-    (0..top.len()).filter_map(|part| top.entry(part)).map(|(h, _)| u64::from(h.bytes)).sum()
+fn partition_bytes(top_index: &TopIndex) -> u64 {
+    (0..top_index.len())
+        .filter_map(|partition_number| top_index.entry(partition_number))
+        .map(|(h, _)| u64::from(h.bytes))
+        .sum()
 }
 
 /// A slot forevery partition, filled if all of them can be pinned; and the bytes charged for them.
@@ -766,25 +800,25 @@ type Pinned = (Box<[OnceLock<PinnedPartition>]>, AtomicU64);
 
 fn pin_partitions(
     shared: &Shared,
-    parts: &Parts,
+    metadata: &TableMetadata,
     file: &dyn File,
     path: &Path,
     priority: IndexPriority,
 ) -> Result<Pinned> {
-    if !shared.has_index_capacity(partition_bytes(&parts.top), priority) {
-        return Ok(none_pinned(parts));
+    if !shared.has_index_capacity(partition_bytes(&metadata.top_index), priority) {
+        return Ok(none_pinned(metadata));
     }
-    let partitions = parts.partitions(file, path)?;
+    let partitions = metadata.partitions(file, path)?;
     let bytes = partitions.iter().map(|p| (p.bytes().0 + p.bytes().1) as u64).sum();
     if !shared.pin_index(bytes, priority) {
-        return Ok(none_pinned(parts));
+        return Ok(none_pinned(metadata));
     }
     let pinned = partitions.into_iter().map(PinnedPartition::new);
     Ok((pinned.map(OnceLock::from).collect(), AtomicU64::new(bytes)))
 }
 
-fn none_pinned(parts: &Parts) -> Pinned {
-    ((0..parts.top.len()).map(|_| OnceLock::new()).collect(), AtomicU64::new(0))
+fn none_pinned(metadata: &TableMetadata) -> Pinned {
+    ((0..metadata.top_index.len()).map(|_| OnceLock::new()).collect(), AtomicU64::new(0))
 }
 
 /// Counts roughly: of two counts at the same moment one may be lost. An atomic addition would cost
@@ -800,22 +834,22 @@ impl Drop for Table {
         let (checks, useful) = self.filter_counts();
         self.context.deletion_queue.add_filter_counts(checks, useful);
         if self.file.is_obsolete() {
-            let top = std::mem::take(&mut self.top);
+            let top_index = std::mem::take(&mut self.top_index);
             let pinned = std::mem::take(&mut self.pinned);
-            let leftover = CachedBlocks { cache_id: self.cache_id, top, pinned };
+            let leftover = CachedBlocks { cache_id: self.cache_id, top_index, pinned };
             self.context.deletion_queue.push(Obsolete::Cached(leftover));
         }
     }
 }
 
 /// Returns a record whose value is in `block`; it keeps the block in memory.
-fn inline(block: Block, found: Parsed) -> Lookup {
+fn inline(block: Block, found: ParsedRecord) -> Lookup {
     let value = block.into_bytes().slice(found.value);
     Lookup::Found(Some(Record { seq: found.seq, ordinal: found.ordinal, value }))
 }
 
 /// The result of searching the blocks of a partition.
-enum Searched {
+enum PartitionSearch {
     Decided(Lookup),
     /// Versions of the key may follow in the next partition.
     Continues,

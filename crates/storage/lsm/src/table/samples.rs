@@ -5,17 +5,16 @@
 //! of each block, so only the chosen ones are read. References to blob files can be in any block,
 //! so a table with many bytes in such files is read as a whole, but without the values.
 //!
-//! Client records are those of `Family::Data`, and `seq` is a record's revision. A `Handle` is the
-//! offset and length of a block.
+//! Client records are those of `Family::Data`, and `seq` is a record's revision.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::error::Result;
+use crate::file_writer::Throttle;
 use crate::read::{Direction, KeyRange};
-use crate::sink::Throttle;
-use crate::table::{BlockWalk, Handle, SeqRange, Stored, Table, TableSource};
+use crate::table::{BlockCursor, BlockHandle, SeqRange, StoredValue, Table, TableSource};
 use crate::tombstone::successor;
 use crate::types::Family;
 
@@ -35,7 +34,7 @@ pub(crate) struct Sample {
 
 /// Stratified sampling: one position in every `stride` bytes of a sequence. Its offset there is
 /// pseudo-random, since even spacing could hit only the survivors if every other key is deleted.
-struct Strata {
+struct StratifiedSampler {
     stride: u64,
     seed: u64,
     /// Positions returned so far.
@@ -44,7 +43,7 @@ struct Strata {
     passed: u64,
 }
 
-impl Strata {
+impl StratifiedSampler {
     fn new(stride: u64, seed: u64) -> Self {
         Self { stride: stride.max(1), seed, taken: 0, passed: 0 }
     }
@@ -75,8 +74,9 @@ impl Table {
     ) -> Result<(Vec<Sample>, u64)> {
         let stride = (self.bytes() / BLOCK_SAMPLES_MAX).max(stride_min);
         let blob_bytes: u64 = self.properties().blobs.iter().map(|used| used.bytes).sum();
-        let mut blocks = Strata::new(stride, self.number());
-        let mut blobs = Strata::new(stride.max(blob_bytes / BLOB_SAMPLES_MAX), self.number());
+        let mut blocks = StratifiedSampler::new(stride, self.number());
+        let mut blobs =
+            StratifiedSampler::new(stride.max(blob_bytes / BLOB_SAMPLES_MAX), self.number());
         let has_blobs = blob_bytes >= stride;
         let (mut samples, mut read_bytes) = (Vec::new(), 0);
         for handle in self.data_blocks()? {
@@ -115,13 +115,13 @@ impl Table {
         Ok(None)
     }
 
-    fn data_blocks(&self) -> Result<Vec<Handle>> {
-        // The index has two levels: `top` lists the *partitions*, each the index of some blocks.
+    fn data_blocks(&self) -> Result<Vec<BlockHandle>> {
+        // The top-level index lists the *partitions*, each the index of some blocks.
         // `partition_once` reads one without caching it.
         let mut left = self.blocks(Family::Data);
         let mut handles = Vec::with_capacity(left.len());
         while !left.is_empty() {
-            let partition = self.partition_once(self.top().part_of(left.start))?;
+            let partition = self.partition_once(self.top_index().partition_of(left.start))?;
             let end = partition.blocks().end.clamp(left.start + 1, left.end);
             handles.extend((left.start..end).filter_map(|n| Some(partition.block(n)?.0)));
             left.start = end;
@@ -132,17 +132,17 @@ impl Table {
     /// Adds `count` samples of `stride` bytes for a block, and those of the values it refers to.
     fn sample_block(
         &self,
-        handle: Handle,
+        handle: BlockHandle,
         (count, stride): (u64, u64),
-        blobs: &mut Strata,
+        blobs: &mut StratifiedSampler,
         samples: &mut Vec<Sample>,
     ) -> Result<()> {
         let mut stored = vec![0; handle.bytes as usize];
         self.read_raw(handle.offset, &mut stored)?;
         let block = self.block_from(handle, &stored, &mut Vec::new())?;
         let damaged = || self.damaged(handle);
-        let visit = |visit: &mut dyn FnMut(&[u8], u64, Stored<'_>)| -> Result<()> {
-            let mut walk = BlockWalk::new();
+        let visit = |visit: &mut dyn FnMut(&[u8], u64, StoredValue<'_>)| -> Result<()> {
+            let mut walk = BlockCursor::new();
             walk.enter_forward(block.clone(), None).ok_or_else(damaged)?;
             while walk.forward().ok_or_else(damaged)? {
                 let seq = walk.record().ok_or_else(damaged)?.seq;
@@ -158,12 +158,12 @@ impl Table {
         let mut total = 0;
         visit(&mut |key, seq, value| {
             total += inline_bytes(key, value);
-            if let Stored::Blob(reference) = value {
+            if let StoredValue::Blob(reference) = value {
                 add(key, seq, blobs.take(reference.handle.bytes.into()) * blobs.stride, true);
             }
         })?;
         let Some(share) = total.checked_div(count) else { return Ok(()) };
-        let mut records = Strata::new(share, handle.offset ^ self.number());
+        let mut records = StratifiedSampler::new(share, handle.offset ^ self.number());
         visit(&mut |key, seq, value| {
             add(key, seq, records.take(inline_bytes(key, value)) * stride, false);
         })
@@ -171,9 +171,9 @@ impl Table {
 }
 
 /// Returns the bytes of a record in its block, before compression.
-fn inline_bytes(key: &[u8], value: Stored<'_>) -> u64 {
+fn inline_bytes(key: &[u8], value: StoredValue<'_>) -> u64 {
     let value_bytes = match value {
-        Stored::Blob(_) => crate::blob::REFERENCE_BYTES,
+        StoredValue::Blob(_) => crate::blob::REFERENCE_BYTES,
         value => value.len(),
     };
     (key.len() + value_bytes) as u64

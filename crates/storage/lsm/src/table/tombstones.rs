@@ -1,40 +1,40 @@
 //! The range tombstones of a table: read when it is opened, and kept in memory while it is open.
-//! They are stored per column family, as fragments (*pieces*). `seq` is the sequence number of a
-//! deletion, and `ordinal` its position among the changes of that number.
+//! They are stored per column family, as fragments. `seq` is the sequence number of a deletion, and
+//! `ordinal` its position among the changes of that number.
 //!
 //! ```text
 //! content of the tombstones block, which is left out if there are none:
 //!   0  families  u32
 //!   4  per family, in order:
-//!        family  u8
-//!        pieces  u32
-//!        per piece, by start; of equal bounds the newest first:
+//!        family     u8
+//!        fragments  u32
+//!        per fragment, by start; of equal bounds the newest first:
 //!          seq      u64
 //!          ordinal  u32
 //!          start, end  strings (u32 length, bytes): from start up to, but not including, end
 //! ```
-//! Pieces of a family have equal bounds or do not overlap. The writer ends a table at
-//! [`PIECES_MAX`] of them.
+//! Fragments of a family have equal bounds or do not overlap. The writer ends a table at
+//! [`FRAGMENTS_MAX`] of them.
 
 use bytes::Bytes;
 
 use crate::codec::{Decoder, Encode};
 use crate::limits::KEY_BYTES_MAX;
 use crate::table::properties::FamilyKey;
-use crate::tombstone::{Fragments, RangeTombstone};
+use crate::tombstone::{FragmentedTombstones, RangeTombstone};
 use crate::types::Family;
 
-/// A table is closed at this many pieces of one family.
-pub(crate) const PIECES_MAX: usize = 16 * 1024;
+/// A table is closed at this many fragments of one family.
+pub(crate) const FRAGMENTS_MAX: usize = 16 * 1024;
 
-/// The pieces of every family that has some, by family.
+/// The fragments of every family that has some, by family.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TableTombstones {
-    families: Vec<(Family, Fragments)>,
+    families: Vec<(Family, FragmentedTombstones)>,
 }
 
 impl TableTombstones {
-    pub(crate) fn of(families: Vec<(Family, Fragments)>) -> Self {
+    pub(crate) fn of(families: Vec<(Family, FragmentedTombstones)>) -> Self {
         Self { families }
     }
 
@@ -43,12 +43,14 @@ impl TableTombstones {
     }
 
     #[inline]
-    pub(crate) fn family(&self, family: Family) -> Option<&Fragments> {
+    pub(crate) fn family(&self, family: Family) -> Option<&FragmentedTombstones> {
         self.families.iter().find(|(f, _)| *f == family).map(|(_, fragments)| fragments)
     }
 
-    pub(crate) fn pieces(&self) -> impl Iterator<Item = (Family, &RangeTombstone)> {
-        self.families.iter().flat_map(|(f, pieces)| pieces.pieces().iter().map(|p| (*f, p)))
+    pub(crate) fn fragments(&self) -> impl Iterator<Item = (Family, &RangeTombstone)> {
+        self.families
+            .iter()
+            .flat_map(|(f, fragments)| fragments.fragments().iter().map(|p| (*f, p)))
     }
 
     /// Memory held, bytes.
@@ -58,10 +60,10 @@ impl TableTombstones {
 
     /// Returns the smallest and the largest key that any of them may hide.
     pub(crate) fn bounds(&self) -> Option<(FamilyKey, FamilyKey)> {
-        let (first, first_pieces) = self.families.first()?;
-        let (last, last_pieces) = self.families.last()?;
-        let smallest = first_pieces.pieces().first()?.start.clone();
-        let largest = last_pieces.pieces().last()?.largest();
+        let (first, first_fragments) = self.families.first()?;
+        let (last, last_fragments) = self.families.last()?;
+        let smallest = first_fragments.fragments().first()?.start.clone();
+        let largest = last_fragments.fragments().last()?.largest();
         let first = *first;
         let last = *last;
         Some((FamilyKey { family: first, key: smallest }, FamilyKey { family: last, key: largest }))
@@ -72,8 +74,8 @@ impl TableTombstones {
         out.put_u32(u32::try_from(self.families.len()).expect("six families"));
         for (family, fragments) in &self.families {
             out.put_u8(family.byte());
-            out.put_u32(u32::try_from(fragments.pieces().len()).expect("pieces are bounded"));
-            for RangeTombstone { start, end, seq, ordinal } in fragments.pieces() {
+            out.put_u32(u32::try_from(fragments.fragments().len()).expect("pieces are bounded"));
+            for RangeTombstone { start, end, seq, ordinal } in fragments.fragments() {
                 out.put_u64(*seq);
                 out.put_u32(*ordinal);
                 out.put_string(start);
@@ -94,20 +96,20 @@ impl TableTombstones {
         Ok(Self { families })
     }
 
-    fn fields(decoder: &mut Decoder<'_>) -> Option<Vec<(Family, Fragments)>> {
+    fn fields(decoder: &mut Decoder<'_>) -> Option<Vec<(Family, FragmentedTombstones)>> {
         let mut families = Vec::new();
         // Vectors grow as fields are found, so a wrong count allocates nothing.
         for _ in 0..decoder.u32()? {
             let family = Family::from_byte(decoder.u8()?)?;
-            let mut pieces = Vec::new();
+            let mut fragments = Vec::new();
             for _ in 0..decoder.u32()? {
                 let seq = decoder.u64()?;
                 let ordinal = decoder.u32()?;
                 let start = Bytes::copy_from_slice(decoder.string(KEY_BYTES_MAX + 1)?);
                 let end = Bytes::copy_from_slice(decoder.string(KEY_BYTES_MAX + 1)?);
-                pieces.push(RangeTombstone { start, end, seq, ordinal });
+                fragments.push(RangeTombstone { start, end, seq, ordinal });
             }
-            families.push((family, Fragments::from_sorted(pieces)?));
+            families.push((family, FragmentedTombstones::from_sorted(fragments)?));
         }
         Some(families)
     }

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use holdfast_env::{Disk, OpenMode, open_patiently};
+use holdfast_env::{Disk, OpenMode, open_with_retries};
 
 use crate::checksum::FileChecksum;
 use crate::error::{Error, Result};
@@ -23,14 +23,13 @@ pub(crate) struct Verifier {
 
 impl Verifier {
     pub(crate) fn new(descriptor: &FileDescriptor) -> Self {
-        // `birth` is the file's random ID, which seeds its checksums.
         Self { descriptor: *descriptor, hasher: FileChecksum::new(descriptor.birth), offset: 0 }
     }
 
     /// Reads up to `bytes` more of the file; returns whether more is left.
     pub(crate) fn read_some(&mut self, disk: &dyn Disk, path: &Path, bytes: u64) -> Result<bool> {
-        // `open_patiently` may retry while the process is out of file descriptors.
-        let file = open_patiently(|| disk.open(path, OpenMode::Read));
+        // `open_with_retries` may retry while the process is out of file descriptors.
+        let file = open_with_retries(|| disk.open(path, OpenMode::Read));
         let file = file.map_err(|e| missing_is_corrupt(e, path, "open"))?;
         let actual = file.len().map_err(|e| Error::io("measure", path, e))?;
         if actual != self.descriptor.bytes {

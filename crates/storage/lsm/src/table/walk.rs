@@ -9,7 +9,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::prefetch::prefetch;
-use crate::table::block::{Block, Parsed, Position, Stored};
+use crate::table::block::{Block, ParsedRecord, Position, StoredValue};
 
 /// Most keys differ from the previous one in at most this many bytes.
 const SHORT_BYTES: usize = 16;
@@ -18,24 +18,24 @@ const PREFETCH_BYTES: usize = 128;
 
 /// A position at a record of a block, with its whole key. The methods that move return `None` if
 /// the block is damaged, and otherwise whether they found a record.
-pub(crate) struct BlockWalk {
+pub(crate) struct BlockCursor {
     block: Option<Block>,
     /// The block's content as a buffer, created when the first value is shared.
     bytes: OnceCell<Bytes>,
     key: Vec<u8>,
-    record: Option<Parsed>,
+    record: Option<ParsedRecord>,
     /// Going forward: the position of the next record.
     next: Position,
     /// Going forward: the number of records read since the block was entered.
     steps: usize,
     /// Going backward: the records of the current interval that come before this one, with their
     /// keys in `keys`; and the number of intervals not visited yet.
-    before: Vec<(Range<usize>, Parsed)>,
+    before: Vec<(Range<usize>, ParsedRecord)>,
     keys: Vec<u8>,
     intervals: usize,
 }
 
-impl BlockWalk {
+impl BlockCursor {
     /// Creates a walk that has no block yet.
     pub(crate) fn new() -> Self {
         Self {
@@ -84,7 +84,7 @@ impl BlockWalk {
     }
 
     #[inline]
-    pub(crate) fn record(&self) -> Option<&Parsed> {
+    pub(crate) fn record(&self) -> Option<&ParsedRecord> {
         self.record.as_ref()
     }
 
@@ -99,7 +99,7 @@ impl BlockWalk {
     /// The value as it is stored: a tombstone, inline bytes, or a reference into a blob file.
     /// `None` if there is no record or that reference is damaged.
     #[inline]
-    pub(crate) fn stored(&self) -> Option<Stored<'_>> {
+    pub(crate) fn stored(&self) -> Option<StoredValue<'_>> {
         let (record, block) = (self.record.as_ref()?, self.block.as_ref()?);
         block.stored(record)
     }

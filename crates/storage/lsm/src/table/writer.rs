@@ -3,10 +3,10 @@
 //! Terms:
 //! * A *family* is a column family. Each gets its own blocks.
 //! * A *partition* is the index and Bloom filter of some consecutive blocks.
-//! * A record's `existed` bit says whether its key had a value before. Its *weight* is +1 if it
-//!   creates the key, −1 if it deletes it, and otherwise 0.
-//! * *Sums* are the total weights of blocks, by which keys are counted without a scan. Tables have
-//!   them from format 3 on.
+//! * A record's `existed` bit says whether its key had a value before. Its *count delta* is +1 if
+//!   it creates the key, −1 if it deletes it, and otherwise 0.
+//! * *Sums* are the total count deltas of blocks, by which keys are counted without a scan. Tables
+//!   have them from format 3 on.
 //! * The *outline* is an optional section for fast listing. It has the newest record of each key,
 //!   with only the first bytes of its value.
 
@@ -16,26 +16,26 @@ use std::sync::Arc;
 use bytes::Bytes;
 use holdfast_env::Disk;
 
-use crate::checksum::BirthId;
+use crate::checksum::UniqueId;
 use crate::error::Result;
+use crate::file_writer::{FileWriter, Throttle};
 use crate::limits::BLOCK_BYTES_MAX;
 use crate::options::Compression;
 use crate::shared::{BlockKey, Shared};
-use crate::sink::{Sink, Throttle};
 use crate::table::backoff::CompressionBackoff;
-use crate::table::block::Stored;
+use crate::table::block::StoredValue;
 use crate::table::builder::BlockBuilder;
 use crate::table::filter::key_hash;
-use crate::table::format::{FOOTER_BYTES, Footer, Handle, TRAILER_BYTES, VERSION_WITH_SUMS};
-use crate::table::history::History;
+use crate::table::format::{BlockHandle, FOOTER_BYTES, Footer, TRAILER_BYTES, VERSION_WITH_SUMS};
+use crate::table::history::HistorySplitter;
 use crate::table::index::separator;
 use crate::table::outline::OutlineBuilder;
 use crate::table::partition::{BuiltPartition, PartitionBuilder};
 use crate::table::properties::{FamilyProperties, Properties};
-use crate::table::sum::Sum;
+use crate::table::sum::KeyCountSum;
 use crate::table::tombstones::TableTombstones;
-use crate::table::top::TopBuilder;
-use crate::tombstone::{Fragments, RangeTombstone, Stamp};
+use crate::table::top_index::TopIndexBuilder;
+use crate::tombstone::{FragmentedTombstones, RangeTombstone, Stamp};
 use crate::types::Family;
 
 /// A partition is closed when it describes this many bytes of blocks: offsets in it have 32 bits.
@@ -57,7 +57,7 @@ pub(crate) struct WriterOptions {
 
 /// The retention settings with which a job writes its tables, and whether the job can wait.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct WrittenWith {
+pub(crate) struct WriteSettings {
     /// The watermark: the oldest revision that had to stay readable.
     pub(crate) floor: u64,
     /// The epoch of the range (shard), which increases with each split; 0 if none was set.
@@ -72,23 +72,23 @@ pub(crate) struct FileDescriptor {
     pub(crate) number: u64,
     pub(crate) bytes: u64,
     /// A random id of the file, which seeds its checksums.
-    pub(crate) birth: BirthId,
+    pub(crate) birth: UniqueId,
     /// Checksum of the whole file.
     pub(crate) checksum: u64,
 }
 
 /// The index entry of a block, with its last key in place of the separator.
-struct OpenEntry {
-    handle: Handle,
+struct PendingIndexEntry {
+    handle: BlockHandle,
     seqs: (u64, u64),
-    sum: Option<Sum>,
+    sum: Option<KeyCountSum>,
     last_key: Vec<u8>,
 }
 
 /// Writes a table file from records sorted by family, key, then sequence number descending.
 pub(crate) struct TableWriter {
     /// The buffered output file.
-    sink: Sink,
+    file_writer: FileWriter,
     options: WriterOptions,
     block: BlockBuilder,
     /// Skips the compression of blocks while it does not pay off.
@@ -104,18 +104,18 @@ pub(crate) struct TableWriter {
     /// Complete partitions, each with the end of the data it describes; written after all data.
     partitions: Vec<(BuiltPartition, u64)>,
     /// A finished block whose separator waits for the next key.
-    open_entry: Option<OpenEntry>,
+    pending_entry: Option<PendingIndexEntry>,
     /// Finished blocks of the family or outline that is being written.
     section_blocks: u32,
     /// Whether the records that are being added count towards the sums.
-    is_weighted: bool,
+    is_counted: bool,
     /// Decides when the newest version of a key gets a block of its own.
-    history: History,
+    history: HistorySplitter,
     /// `None` if the table gets no outline.
     outline: Option<OutlineBuilder>,
     properties: Properties,
     /// Range tombstones, fragmented and in order.
-    ranges: Vec<(Family, Vec<RangeTombstone>)>,
+    range_tombstones: Vec<(Family, Vec<RangeTombstone>)>,
     last_key: Vec<u8>,
     last_seq: u64,
 }
@@ -126,7 +126,7 @@ impl TableWriter {
         disk: &dyn Disk,
         path: &Path,
         number: u64,
-        birth: BirthId,
+        birth: UniqueId,
         options: WriterOptions,
         throttle: Throttle,
     ) -> Result<Self> {
@@ -136,19 +136,19 @@ impl TableWriter {
             shared,
             is_warm: false,
             has_newest: false,
-            sink: Sink::create(disk, path, number, birth, throttle)?,
+            file_writer: FileWriter::create(disk, path, number, birth, throttle)?,
             options,
             block: BlockBuilder::new(options.restart_interval),
             backoff: CompressionBackoff::default(),
             partition: PartitionBuilder::default(),
             partitions: Vec::new(),
-            open_entry: None,
+            pending_entry: None,
             section_blocks: 0,
-            is_weighted: false,
-            history: History::new(options.block_bytes),
+            is_counted: false,
+            history: HistorySplitter::new(options.block_bytes),
             outline: options.has_sums.then(OutlineBuilder::default),
             properties: Properties::default(),
-            ranges: Vec::new(),
+            range_tombstones: Vec::new(),
             last_key: Vec::new(),
             last_seq: 0,
         })
@@ -164,7 +164,7 @@ impl TableWriter {
         key: &[u8],
         seq: u64,
         ordinal: u32,
-        value: Stored<'_>,
+        value: StoredValue<'_>,
     ) -> Result<()> {
         let same_family = self.properties.families.last().is_some_and(|f| f.family == family);
         let same_key = same_family && self.last_key == key;
@@ -177,7 +177,7 @@ impl TableWriter {
             self.begin_family(family, key)?;
         }
         let record_bytes = BlockBuilder::record_bytes(key, value);
-        if self.is_weighted && self.history.splits_before(same_key, record_bytes) {
+        if self.is_counted && self.history.splits_before(same_key, record_bytes) {
             self.finish_block()?;
         }
         self.finish_block_if_full(key, seq, value)?;
@@ -207,7 +207,7 @@ impl TableWriter {
 
     /// Adds the last record, which is the newest one of a data key, to the outline, with `head` as
     /// its value. Call it for all keys or for none.
-    pub(crate) fn outline(&mut self, key: &[u8], stamp: Stamp, head: Stored<'_>) {
+    pub(crate) fn outline(&mut self, key: &[u8], stamp: Stamp, head: StoredValue<'_>) {
         let data_bytes = self.data_bytes();
         self.outline.take_if(|outline| !outline.is_worth_continuing(data_bytes));
         if let Some(outline) = &mut self.outline {
@@ -223,7 +223,7 @@ impl TableWriter {
 
     /// Finishes the block if this record does not fit into it.
     #[inline]
-    fn finish_block_if_full(&mut self, key: &[u8], seq: u64, value: Stored<'_>) -> Result<()> {
+    fn finish_block_if_full(&mut self, key: &[u8], seq: u64, value: StoredValue<'_>) -> Result<()> {
         let full = self.block.bytes() + BlockBuilder::record_bytes(key, value)
             > self.options.block_bytes
             && !self.block.is_empty();
@@ -239,7 +239,7 @@ impl TableWriter {
         self.finish_block()?;
         self.close_entry(None);
         self.finish_partition();
-        self.is_weighted = false;
+        self.is_counted = false;
         Ok(std::mem::take(&mut self.section_blocks))
     }
 
@@ -258,7 +258,7 @@ impl TableWriter {
 
     fn begin_family(&mut self, family: Family, key: &[u8]) -> Result<()> {
         self.end_family()?;
-        self.is_weighted = self.options.has_sums && family == Family::Data;
+        self.is_counted = self.options.has_sums && family == Family::Data;
         let last = self.properties.families.last();
         assert!(last.is_none_or(|f| f.family < family), "families of a table are sorted");
         self.properties.families.push(FamilyProperties {
@@ -284,8 +284,8 @@ impl TableWriter {
         Ok(())
     }
 
-    fn count(&mut self, same_key: bool, key: &[u8], seq: u64, value: Stored<'_>) {
-        if let Stored::Blob(reference) = value {
+    fn count(&mut self, same_key: bool, key: &[u8], seq: u64, value: StoredValue<'_>) {
+        if let StoredValue::Blob(reference) = value {
             self.properties.count_blob(reference.file, u64::from(reference.handle.bytes));
         }
         let Some(family) = self.properties.families.last_mut() else { return };
@@ -312,19 +312,19 @@ impl TableWriter {
         self.properties.expiry.add(at_ms, bytes as u64);
     }
 
-    /// Adds a piece of a range tombstone. Pieces must come sorted by family and in their own order,
-    /// whatever records are added in between.
-    pub(crate) fn add_range(&mut self, family: Family, piece: RangeTombstone) {
-        self.properties.count_range(family, piece.seq);
-        match self.ranges.last_mut() {
-            Some((last, pieces)) if *last == family => pieces.push(piece),
-            _ => self.ranges.push((family, vec![piece])),
+    /// Adds a fragment of a range tombstone. Fragments must come sorted by family and in their own
+    /// order, whatever records are added in between.
+    pub(crate) fn add_range_tombstone(&mut self, family: Family, fragment: RangeTombstone) {
+        self.properties.count_range_tombstone(family, fragment.seq);
+        match self.range_tombstones.last_mut() {
+            Some((last, fragments)) if *last == family => fragments.push(fragment),
+            _ => self.range_tombstones.push((family, vec![fragment])),
         }
     }
 
     /// Returns the bytes of the file so far, the block being built included.
     pub(crate) fn bytes(&self) -> u64 {
-        self.sink.position() + self.block.bytes() as u64
+        self.file_writer.position() + self.block.bytes() as u64
     }
 
     /// Returns the id under which its blocks are cached.
@@ -334,7 +334,7 @@ impl TableWriter {
 
     /// Puts the block of the last record into the cache when it is complete, unless it has only old
     /// versions, which few readers need.
-    pub(crate) fn keep_warm(&mut self) {
+    pub(crate) fn cache_current_block(&mut self) {
         self.is_warm |= self.has_newest;
     }
 
@@ -345,7 +345,7 @@ impl TableWriter {
         self.close_entry(None);
         let content = self.block.finish();
         let compression = self.backoff.compression(self.options.compression);
-        let handle = self.sink.append_block(content, compression);
+        let handle = self.file_writer.append_block(content, compression);
         let saved = content.len() + TRAILER_BYTES - handle.bytes as usize;
         self.backoff.count(content.len(), saved);
         if std::mem::take(&mut self.is_warm) {
@@ -353,18 +353,20 @@ impl TableWriter {
             self.shared.cache_written(key, content);
         }
         let last_key = self.block.last_key().to_vec();
-        let sum = if self.is_weighted { self.block.sum() } else { Sum::default() };
+        let sum = if self.is_counted { self.block.sum() } else { KeyCountSum::default() };
         let sum = self.options.has_sums.then_some(sum);
-        self.open_entry = Some(OpenEntry { handle, seqs: self.block.seq_bounds(), sum, last_key });
+        self.pending_entry =
+            Some(PendingIndexEntry { handle, seqs: self.block.seq_bounds(), sum, last_key });
         self.block.clear();
         self.has_newest = false;
         self.section_blocks += 1;
-        self.sink.write_if_full()
+        self.file_writer.write_if_full()
     }
 
     /// Gives the last finished block its separator, now that the next key is known.
     fn close_entry(&mut self, next: Option<&[u8]>) {
-        let Some(OpenEntry { handle, seqs, sum, last_key }) = self.open_entry.take() else {
+        let Some(PendingIndexEntry { handle, seqs, sum, last_key }) = self.pending_entry.take()
+        else {
             return;
         };
         let separator = next.map_or(last_key.as_slice(), |next| separator(&last_key, next));
@@ -378,50 +380,58 @@ impl TableWriter {
     }
 
     fn finish_partition(&mut self) {
-        let data_end = self.sink.position();
+        let data_end = self.file_writer.position();
         let partition = self.partition.finish(self.options.bloom_bits_per_key);
         self.partitions.extend(partition.map(|partition| (partition, data_end)));
     }
 
     /// Writes the rest and syncs the file; the caller syncs the directory.
-    pub(crate) fn finish(mut self, written: WrittenWith) -> Result<FileDescriptor> {
+    pub(crate) fn finish(mut self, settings: WriteSettings) -> Result<FileDescriptor> {
         self.end_family()?;
         self.write_outline()?;
-        self.properties.floor = written.floor;
-        self.properties.span_epoch = written.span_epoch;
-        let mut top = TopBuilder::default();
-        let mut sink = self.sink;
+        self.properties.floor = settings.floor;
+        self.properties.span_epoch = settings.span_epoch;
+        let mut top_index = TopIndexBuilder::default();
+        let mut file_writer = self.file_writer;
         for (partition, data_end) in self.partitions {
-            let handle = sink.append_block(&partition.content, Compression::None);
-            top.push(&partition, handle, data_end);
-            sink.write_if_full()?;
+            let handle = file_writer.append_block(&partition.content, Compression::None);
+            top_index.push(&partition, handle, data_end);
+            file_writer.write_if_full()?;
         }
-        let top = sink.append_block(&top.encode(), Compression::None);
-        let tombstones = append_tombstones(&mut sink, self.ranges);
-        let properties = sink.append_block(&self.properties.encode(), Compression::None);
-        let birth = sink.birth();
+        let top_index = file_writer.append_block(&top_index.encode(), Compression::None);
+        let tombstones = append_tombstones(&mut file_writer, self.range_tombstones);
+        let properties = file_writer.append_block(&self.properties.encode(), Compression::None);
+        let birth = file_writer.birth();
         let file_bytes = properties.end() + FOOTER_BYTES as u64;
         let version = match (self.options.has_sums, self.block.has_own_bases()) {
             (true, _) => VERSION_WITH_SUMS,
             (false, true) => 2,
             (false, false) => 1,
         };
-        let footer = Footer { top, tombstones, properties, file_bytes, birth, version };
-        sink.append(&footer.encode());
-        assert_eq!(sink.position(), file_bytes, "the footer directly follows the last block");
-        sink.finish()
+        let footer = Footer { top_index, tombstones, properties, file_bytes, birth, version };
+        file_writer.append(&footer.encode());
+        assert_eq!(
+            file_writer.position(),
+            file_bytes,
+            "the footer directly follows the last block"
+        );
+        file_writer.finish()
     }
 }
 
 /// Writes the block of range tombstones, if there are any.
-fn append_tombstones(sink: &mut Sink, ranges: Vec<(Family, Vec<RangeTombstone>)>) -> Handle {
-    let cut = |(family, pieces)| {
-        let fragments = Fragments::from_sorted(pieces).expect("pieces come cut and in order");
+fn append_tombstones(
+    file_writer: &mut FileWriter,
+    range_tombstones: Vec<(Family, Vec<RangeTombstone>)>,
+) -> BlockHandle {
+    let cut = |(family, fragments)| {
+        let fragments =
+            FragmentedTombstones::from_sorted(fragments).expect("pieces come cut and in order");
         (family, fragments)
     };
-    let tombstones = TableTombstones::of(ranges.into_iter().map(cut).collect());
+    let tombstones = TableTombstones::of(range_tombstones.into_iter().map(cut).collect());
     if tombstones.is_empty() {
-        return Handle { offset: sink.position(), bytes: 0 };
+        return BlockHandle { offset: file_writer.position(), bytes: 0 };
     }
-    sink.append_block(&tombstones.encode(), Compression::None)
+    file_writer.append_block(&tombstones.encode(), Compression::None)
 }

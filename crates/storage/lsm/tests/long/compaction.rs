@@ -44,14 +44,14 @@ fn versions_stay_until_the_entry_that_gave_them_up_is_durable_which_is_seen_to()
     let before = world.model.point;
     world.write(&[(Family::Meta, "compacted".into(), Some("now".into()))]);
     // The journal is behind, so the entry cannot be flushed.
-    world.durable.store(world.gate - 1, Ordering::Relaxed);
+    world.durable.store(world.journal_position - 1, Ordering::Relaxed);
     world.engine.set_watermark(before.revision, world.model.point.index);
     world.work().unwrap();
     assert_eq!(data_records(&world), 3_000);
     let old = before.at_revision(Revision(200));
     let found = world.engine.get(Family::Data, b"key-007", old).unwrap();
     assert_eq!(found, world.model.get(Family::Data, b"key-007", old));
-    world.durable.store(world.gate, Ordering::Relaxed);
+    world.durable.store(world.journal_position, Ordering::Relaxed);
     world.model.set_watermark(before.revision.0);
     // A memtable that is no longer written to is flushed, which makes the entry durable.
     for _ in 0..20 {
@@ -384,7 +384,7 @@ fn tables_of_a_replaced_generation_do_not_move_into_the_next_one() {
     let job = world.engine.next_job().unwrap();
     assert_eq!((job.kind(), job.bytes()), (JobKind::Compaction, 0), "nothing is rewritten");
     world.engine.switch_to(&staged, 0).unwrap();
-    // A move reads no records, among which other jobs notice that they are void.
+    // A move reads no records, among which other jobs notice that they are invalidated.
     assert!(matches!(job.run(), Err(Error::Void)));
     assert_eq!(world.engine.stats().moves, 0);
     world.check();

@@ -317,7 +317,7 @@ fn snapshot_waits_for_the_journal_before_it_is_installed() {
     receiver.restart();
     let staged = stage(&source.engine, &receiver.disk).unwrap();
     let early = receiver.engine.switch_to(&staged, 6);
-    assert!(matches!(early, Err(Error::NotDurable { gate: 6, durable: 5 })));
+    assert!(matches!(early, Err(Error::NotDurable { journal_position: 6, durable: 5 })));
     receiver.durable.store(6, Ordering::Relaxed);
     receiver.engine.switch_to(&staged, 6).unwrap();
     check(&receiver.engine, &source.model);

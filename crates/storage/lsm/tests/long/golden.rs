@@ -159,7 +159,7 @@ fn stored_disk(name: &str, dir: &Path) -> SimDisk {
 
 /// Turns a file into the next version of its format, with a right checksum if it has one.
 fn raise_version(name: &str, bytes: &mut [u8]) {
-    // Offsets of the version, the checksum and the birth id, and the range the checksum covers.
+    // Offsets of the version, the checksum and the unique id, and the range the checksum covers.
     let end = bytes.len();
     let (version, checksum, birth, covered) = match name.rsplit_once('.') {
         Some((_, "tbl")) => (end - 24, Some(end - 16), Some(end - 40), end - 84..end - 16),

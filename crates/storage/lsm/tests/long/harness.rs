@@ -136,7 +136,7 @@ pub struct World {
     pub model: Model,
     /// The position up to which the simulated journal is durable.
     pub durable: Arc<AtomicU64>,
-    pub gate: u64,
+    pub journal_position: u64,
     /// Size of the row cache of engines that are opened from now on.
     pub row_bytes: u64,
     seed: u64,
@@ -242,7 +242,7 @@ impl World {
             shared,
             model,
             durable,
-            gate: 0,
+            journal_position: 0,
             row_bytes: 0,
             seed: 1,
         })
@@ -298,8 +298,8 @@ impl World {
                 None => batch.delete(*family, key.clone(), seq, ordinal),
             }
         }
-        self.gate += 1;
-        self.engine.write(batch, point, self.gate).unwrap();
+        self.journal_position += 1;
+        self.engine.write(batch, point, self.journal_position).unwrap();
         self.model.point = point;
     }
 

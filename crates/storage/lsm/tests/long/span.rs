@@ -65,11 +65,11 @@ fn foreign_keys_stay_until_the_durable_state_knows_that_they_are_foreign() {
     world.engine.set_span(2, split, lower());
     world.work().unwrap();
     assert_eq!(foreign(&world), 500, "entries before the split may be applied again");
-    world.durable.store(world.gate, Ordering::Relaxed);
+    world.durable.store(world.journal_position, Ordering::Relaxed);
     world.put("key-000", "the entry that changed the span");
     world.work().unwrap();
     assert_eq!(foreign(&world), 500, "it is not durable yet");
-    world.durable.store(world.gate, Ordering::Relaxed);
+    world.durable.store(world.journal_position, Ordering::Relaxed);
     world.work().unwrap();
     assert_eq!(foreign(&world), 0);
     forget(&mut world);

@@ -75,8 +75,8 @@ fn import(world: &mut World, versions: impl IntoIterator<Item = Version>) {
             None => batch.delete(Family::Data, key, revision, 0),
         }
     }
-    world.gate += 1;
-    world.engine.write(batch, point, world.gate).unwrap();
+    world.journal_position += 1;
+    world.engine.write(batch, point, world.journal_position).unwrap();
     world.model.point = point;
 }
 

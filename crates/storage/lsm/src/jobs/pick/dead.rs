@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use crate::generation::SchedulerState;
 use crate::jobs::pick::overlap::{KeyBounds, is_bottommost, overlapping_bytes};
-use crate::jobs::pick::{GARBAGE_SHARE, Input, Picker, Plan, WANTED_SHARE};
+use crate::jobs::pick::{GARBAGE_DIVISOR, Input, LOW_SPACE_DIVISOR, Picker, Plan};
 use crate::limits::LEVELS;
 use crate::options::EngineOptions;
 use crate::table::Table;
@@ -23,17 +23,17 @@ use crate::types::Family;
 use crate::version::Version;
 
 /// A job is assumed to cost at least as much as rewriting the size of a full table divided by this.
-const JOB_COST_SHARE: u64 = 8;
+const JOB_COST_DIVISOR: u64 = 8;
 
 /// Returns the number of bytes that may be rewritten to free one dead byte. It is higher while a
 /// quota or the disk lacks space.
-pub(crate) fn dead_share(scheduler: &SchedulerState) -> u64 {
-    if scheduler.lacks_space() { WANTED_SHARE } else { GARBAGE_SHARE }
+pub(crate) fn rewrite_bytes_per_dead_byte(scheduler: &SchedulerState) -> u64 {
+    if scheduler.lacks_space() { LOW_SPACE_DIVISOR } else { GARBAGE_DIVISOR }
 }
 
 /// Returns the fewest dead bytes that are worth a job.
 pub(crate) fn dead_bytes_min(options: &EngineOptions, scheduler: &SchedulerState) -> u64 {
-    options.table_bytes / JOB_COST_SHARE / dead_share(scheduler)
+    options.table_bytes / JOB_COST_DIVISOR / rewrite_bytes_per_dead_byte(scheduler)
 }
 
 /// Whether no table holds a version that a change up to `watermark` has replaced.
@@ -51,20 +51,20 @@ fn may_hide_below(version: &Version, level: usize, table: &Arc<Table>, watermark
 }
 
 /// Whether `table` may itself hold dead versions or tombstones. `floor` is the watermark that it
-/// was written with, `garbage` counts the records that a later watermark makes dead, and `ranges`
-/// its range tombstones.
+/// was written with, and `garbage` counts the records that a later watermark makes dead.
 fn may_hide_own(table: &Table, watermark: u64) -> bool {
     let properties = table.properties();
-    properties.garbage + properties.ranges > 0
+    properties.garbage + properties.range_tombstones > 0
         && properties.floor < watermark
         && has_changes(table, watermark)
 }
 
 /// Whether `table` has a change of client data at or below `watermark`.
 fn has_changes(table: &Table, watermark: u64) -> bool {
-    let mut ranges = table.tombstones(Family::Data).into_iter().flat_map(|all| all.pieces());
+    let mut range_tombstones =
+        table.tombstones(Family::Data).into_iter().flat_map(|all| all.fragments());
     table.family(Family::Data).is_some_and(|data| data.seq_min <= watermark)
-        || ranges.any(|range| range.seq <= watermark)
+        || range_tombstones.any(|range| range.seq <= watermark)
 }
 
 impl Picker<'_> {
@@ -129,7 +129,7 @@ impl Picker<'_> {
 
     fn is_worthwhile(&self, dead_bytes: u64, read_bytes: u64) -> bool {
         dead_bytes >= dead_bytes_min(self.options, self.scheduler)
-            && dead_bytes.saturating_mul(dead_share(self.scheduler)) >= read_bytes
+            && dead_bytes.saturating_mul(rewrite_bytes_per_dead_byte(self.scheduler)) >= read_bytes
     }
 
     /// Whether the output of `plan` fits on the disk, if it drops what the last survey has found
@@ -139,8 +139,8 @@ impl Picker<'_> {
         let dead = &self.scheduler.surveys.dead;
         let hidden = plan.tables().flat_map(|table| dead.hidden_by(table, self.watermark));
         let dropped = hidden.filter(|dead| !dead.is_blob && numbers.contains(&dead.table));
-        // `misjudged_at` is the watermark at which such an estimate has proved too low.
-        self.scheduler.misjudged_at != Some(self.watermark)
+        // The estimate is not trusted again at a watermark at which it has proved too low.
+        self.scheduler.underestimated_at != Some(self.watermark)
             && self.has_space(plan.bytes().saturating_sub(dropped.map(|dead| dead.bytes).sum()))
     }
 }

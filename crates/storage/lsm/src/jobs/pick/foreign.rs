@@ -19,7 +19,7 @@
 
 use crate::blob_map::UsedBlob;
 use crate::early::is_level0_due;
-use crate::jobs::pick::{Picker, Plan, in_order};
+use crate::jobs::pick::{Picker, Plan, rank_blobs};
 use crate::span::{FIRST_EPOCH, splits_between};
 use crate::table::Table;
 use crate::types::Family;
@@ -36,14 +36,14 @@ impl Picker<'_> {
         // long.
         let is_foreign = |used: &&UsedBlob| splits_between(used.file.span_epoch(), epoch) > 0;
         let blobs = self.version.blobs().iter().filter(is_foreign).collect();
-        self.dead_blobs = in_order(self.version, self.options, blobs);
+        self.dead_blobs = rank_blobs(self.version, self.options, blobs);
         // Level 0 goes first, because its merge also rewrites tables of the next level.
         let is_level0_foreign = self.version.level(0).iter().any(|t| self.is_foreign(t));
         let plan = is_level0_foreign.then(|| self.level0()).flatten();
         let plan = plan
             .or_else(|| self.rewrite_where(|t| self.is_foreign(t)))
             .or_else(|| self.rewrite_where(|t| self.refers_to_dead(t)))?;
-        Some(Plan { is_for_span: true, ..plan })
+        Some(Plan { is_split_rewrite: true, ..plan })
     }
 
     /// Whether the table was written before the span changed last. If that change was no split, the
@@ -61,7 +61,7 @@ impl Picker<'_> {
         let running = &self.scheduler.compactions;
         let is_level0_waiting =
             || !self.scheduler.is_compacting_level0 && is_level0_due(self.version, self.options);
-        running.iter().any(|compaction| compaction.plan.is_for_span)
+        running.iter().any(|compaction| compaction.plan.is_split_rewrite)
             || !running.is_empty() && is_level0_waiting()
     }
 

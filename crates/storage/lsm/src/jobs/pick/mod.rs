@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::blob_map::UsedBlob;
-use crate::early::{is_level0_due, level0_milli};
+use crate::early::{is_level0_due, level0_score_milli};
 use crate::generation::SchedulerState;
 use crate::jobs::pick::overlap::{KeyBounds, is_bottommost, overlapping, overlapping_bytes};
 use crate::limits::LEVELS;
@@ -35,37 +35,37 @@ mod dead;
 mod foreign;
 mod overlap;
 
-pub(crate) use dead::{dead_bytes_min, dead_share, is_merged};
+pub(crate) use dead::{dead_bytes_min, is_merged, rewrite_bytes_per_dead_byte};
 
 /// A table is compacted, even if its level is not too large, if at least one in this many of its
 /// records is dead.
-const GARBAGE_SHARE: u64 = 4;
+const GARBAGE_DIVISOR: u64 = 4;
 /// A table with others beneath it, which will be merged down anyway, is rewritten in its level if
 /// at least one in this many of its records is shadowed.
-const SHADOWED_SHARE_UPPER: u64 = 2;
+const SHADOWED_DIVISOR: u64 = 2;
 /// The live values of a blob file are moved to another one if records refer to less than one in
 /// this many of its bytes.
-const BLOB_LIVE_SHARE: u64 = 2;
+const BLOB_LIVE_DIVISOR: u64 = 2;
 /// A compaction moves at most this multiple of `compaction_part_bytes` (the size of a
 /// subcompaction) out of blob files.
 const BLOB_PARTS: u64 = 4;
 /// A table is merged down because of its range tombstones if they hide at least one in this many of
 /// the bytes to be rewritten.
-const HIDDEN_SHARE: u64 = 8;
+const HIDDEN_DIVISOR: u64 = 8;
 /// Level 0 is compacted because of the tombstones of a table if at least one in this many of its
 /// data records is a tombstone.
-const TOMBSTONE_SHARE_LEVEL0: u64 = 2;
+const LEVEL0_TOMBSTONE_DIVISOR: u64 = 2;
 /// These tombstones have to free at least one in this many of the bytes to be rewritten.
-const FREED_SHARE_LEVEL0: u64 = 64;
+const LEVEL0_FREED_DIVISOR: u64 = 64;
 /// Tables of level 0 move to another level without a rewrite only if they have, on average, at
 /// least one in this many of the bytes of a full table. Tables from memtables that were flushed
 /// before they were full (`early.rs`) reach that size, unless their records are tiny or compress
 /// very well.
-const MOVED_SHARE: u64 = 8;
+const TRIVIAL_MOVE_DIVISOR: u64 = 8;
 
 /// While a quota or the disk lacks space, a compaction has to free only one in this many of the
 /// bytes that it rewrites.
-pub(crate) const WANTED_SHARE: u64 = 32;
+pub(crate) const LOW_SPACE_DIVISOR: u64 = 32;
 
 /// The tables of one level that take part in a compaction.
 pub(crate) struct Input {
@@ -79,9 +79,9 @@ pub(crate) struct Plan {
     pub(crate) inputs: Vec<Input>,
     pub(crate) output_level: usize,
     /// Whether the tables only change their level, because there is nothing to merge.
-    pub(crate) is_move: bool,
+    pub(crate) is_trivial_move: bool,
     /// Whether it was picked only to drop foreign records after a split.
-    pub(crate) is_for_span: bool,
+    pub(crate) is_split_rewrite: bool,
     /// Whether the disk has space only for the estimated output, not for the whole input.
     pub(crate) fits_by_estimate: bool,
     pub(crate) watermark: u64,
@@ -92,7 +92,7 @@ pub(crate) struct Plan {
     /// Bytes of these values.
     pub(crate) moved_bytes: u64,
     /// Whether the output has table format 3, which adds key counts and a list of the newest keys.
-    pub(crate) summarizes: bool,
+    pub(crate) writes_summaries: bool,
     /// The set of tables it was picked from, used to look up what is below the output.
     pub(crate) below: Arc<Version>,
 }
@@ -131,8 +131,8 @@ impl Plan {
             assert!(was_claimed, "tables stay claimed until their compaction has ended");
         }
         // Discards the scheduler's cached "nothing to do" results.
-        scheduler.idle_at = None;
-        scheduler.free_at = None;
+        scheduler.no_compaction_at = None;
+        scheduler.no_useful_flush_at = None;
     }
 }
 
@@ -210,7 +210,7 @@ pub(crate) fn pick(
     let dead_blobs = collected_blobs(version, options, scheduler);
     let picker = Picker { version, options, watermark, span, scheduler, targets, dead_blobs };
     picker
-        .overdue()
+        .over_target_size()
         .or_else(|| picker.defragmenting())
         .or_else(|| picker.garbage())
         .or_else(|| picker.foreign())
@@ -238,17 +238,17 @@ fn collected_blobs(
     // A defragmentation moves values last, when it knows which of them survive.
     let below = scheduler.defragmenting.as_ref().and_then(|goal| goal.blobs_below).unwrap_or(0);
     let is_dead = |used: &&UsedBlob| {
-        used.live_bytes.saturating_mul(BLOB_LIVE_SHARE) < used.file.value_bytes()
+        used.live_bytes.saturating_mul(BLOB_LIVE_DIVISOR) < used.file.value_bytes()
             || (scheduler.lacks_space() || used.file.number() < below) && is_partly_dead(used)
     };
     let fits = |used: &&UsedBlob| used.live_bytes <= space_for_values(scheduler);
-    in_order(version, options, version.blobs().iter().filter(is_dead).filter(fits).collect())
+    rank_blobs(version, options, version.blobs().iter().filter(is_dead).filter(fits).collect())
 }
 
 /// Whether a blob file is worth collecting if space is wanted.
 fn is_partly_dead(used: &UsedBlob) -> bool {
     let all = used.file.value_bytes();
-    all.saturating_sub(used.live_bytes).saturating_mul(WANTED_SHARE) >= all.max(1)
+    all.saturating_sub(used.live_bytes).saturating_mul(LOW_SPACE_DIVISOR) >= all.max(1)
 }
 
 /// Whether `version` has such a file with a number less than `below`.
@@ -262,7 +262,7 @@ fn space_for_values(scheduler: &SchedulerState) -> u64 {
 }
 
 /// Returns the first of the `dead` blob files of `version` in the order of [`collected_blobs`].
-fn in_order(
+fn rank_blobs(
     version: &Version,
     options: &EngineOptions,
     mut dead: Vec<&UsedBlob>,
@@ -298,7 +298,7 @@ fn within(files: impl Iterator<Item = (u64, u64)>, bytes_max: u64) -> Vec<u64> {
 
 impl Picker<'_> {
     /// Plans to compact a level that is over its size.
-    fn overdue(&self) -> Option<Plan> {
+    fn over_target_size(&self) -> Option<Plan> {
         if self.options.compaction_style == CompactionStyle::Tiered {
             return is_level0_due(self.version, self.options).then(|| self.level0()).flatten();
         }
@@ -315,7 +315,7 @@ impl Picker<'_> {
     fn score_milli(&self, level: usize) -> u64 {
         let tables = self.version.level(level);
         if level == 0 {
-            return level0_milli(self.version, self.options);
+            return level0_score_milli(self.version, self.options);
         }
         if level < self.targets.base_level {
             return 0;
@@ -338,7 +338,7 @@ impl Picker<'_> {
     }
 
     /// Returns the compaction of these tables; `None` if there is no disk space for it.
-    fn plan(&self, inputs: Vec<Input>, output_level: usize, is_move: bool) -> Option<Plan> {
+    fn plan(&self, inputs: Vec<Input>, output_level: usize, is_trivial_move: bool) -> Option<Plan> {
         let below = self.version.clone();
         let watermark = self.watermark;
         let span = self.span.clone();
@@ -346,17 +346,17 @@ impl Picker<'_> {
         let plan = Plan {
             inputs,
             output_level,
-            is_move,
-            is_for_span: false,
+            is_trivial_move,
+            is_split_rewrite: false,
             fits_by_estimate: false,
             watermark,
             span,
             collected_blobs,
             moved_bytes,
-            summarizes: self.summarizes(),
+            writes_summaries: self.writes_summaries(),
             below,
         };
-        if is_move || self.has_space(plan.bytes()) {
+        if is_trivial_move || self.has_space(plan.bytes()) {
             return Some(plan);
         }
         self.has_space_for_output(&plan).then_some(Plan { fits_by_estimate: true, ..plan })
@@ -364,8 +364,8 @@ impl Picker<'_> {
 
     /// Whether compactions write key counts. These cannot account for the records that a range
     /// tombstone hides, so they are derived again once it is gone.
-    fn summarizes(&self) -> bool {
-        self.scheduler.allows_summaries && !self.version.hides_data_ranges()
+    fn writes_summaries(&self) -> bool {
+        self.scheduler.allows_summaries && !self.version.has_data_range_tombstones()
     }
 
     /// Returns the blob files that a compaction of these tables collects, and the bytes of values
@@ -433,7 +433,7 @@ impl Picker<'_> {
         // Small tables are merged; if they were moved, they would stay small forever. The mean
         // counts: one small table is no reason to rewrite many long ones.
         let mean_bytes = self.version.level_bytes(0) / tables.len() as u64;
-        let are_large = mean_bytes >= self.options.table_bytes / MOVED_SHARE;
+        let are_large = mean_bytes >= self.options.table_bytes / TRIVIAL_MOVE_DIVISOR;
         let must_change = tables.iter().any(|t| self.refers_to_dead(t) || self.is_foreign(t));
         if is_disjoint && same_format && are_large && !must_change {
             let input = Input { level: 0, tables };
@@ -470,21 +470,23 @@ impl Picker<'_> {
             return None;
         }
         let same_format = self.options.compression[level] == self.options.compression[level + 1];
-        let is_move = lower.is_empty() && same_format;
+        let is_trivial_move = lower.is_empty() && same_format;
         let mut inputs = vec![Input { level, tables: vec![table.clone()] }];
-        if !is_move {
+        if !is_trivial_move {
             inputs.push(Input { level: level + 1, tables: lower });
         }
-        self.plan(inputs, level + 1, is_move)
+        self.plan(inputs, level + 1, is_trivial_move)
     }
 
     /// Plans to drop dead data that no growing level will ever push out. Otherwise data that is no
     /// longer written to would keep its dead versions forever, and deleted data its space.
     fn garbage(&self) -> Option<Plan> {
         self.deepest(LEVELS - 1, |level, table| self.reclaim(level, table))
-            .or_else(|| self.merge_down_where(|level, t| self.hides_much(level, t)))
-            .or_else(|| self.obsolete_ranges())
-            .or_else(|| self.merge_down_where(|level, t| self.frees_much(level, t)))
+            .or_else(|| {
+                self.merge_down_where(|level, t| self.range_tombstones_free_enough(level, t))
+            })
+            .or_else(|| self.obsolete_range_tombstones())
+            .or_else(|| self.merge_down_where(|level, t| self.tombstones_free_enough(level, t)))
             .or_else(|| self.surveyed())
             // A mostly dead blob file keeps its space.
             .or_else(|| self.rewrite_where(|t| self.refers_to_dead(t)))
@@ -496,7 +498,7 @@ impl Picker<'_> {
     /// Plans to rewrite a table whose data has no sums: counts have to scan as long as one is left.
     fn without_sums(&self) -> Option<Plan> {
         let lacks_sums = |t: &Table| !t.has_sums() && t.family(Family::Data).is_some();
-        self.summarizes().then(|| self.rewrite_where(lacks_sums)).flatten()
+        self.writes_summaries().then(|| self.rewrite_where(lacks_sums)).flatten()
     }
 
     /// Whether space is wanted and `table` may hide enough of what it overlaps in the next level.
@@ -511,7 +513,7 @@ impl Picker<'_> {
         let tombstones = table.properties().tombstones();
         let deleted = tombstones.saturating_mul(self.version.record_bytes().max(1));
         let hidden = deleted.saturating_add(table.bytes());
-        hidden.saturating_mul(WANTED_SHARE) >= overlap_bytes
+        hidden.saturating_mul(LOW_SPACE_DIVISOR) >= overlap_bytes
     }
 
     /// Returns the first plan that `plan` makes for a free table, from the level `lowest` up to 1.
@@ -545,8 +547,8 @@ impl Picker<'_> {
         let is_mostly_tombstones = |table: &&Arc<Table>| {
             let properties = table.properties();
             let records = table.family(Family::Data).map_or(0, |data| data.records);
-            properties.tombstones() * TOMBSTONE_SHARE_LEVEL0 >= records
-                && self.hides_from_all(table)
+            properties.tombstones() * LEVEL0_TOMBSTONE_DIVISOR >= records
+                && self.has_tombstones_at_watermark(table)
         };
         let due = level0.iter().filter(is_mostly_tombstones);
         let tombstones: u64 = due.map(|table| table.properties().tombstones()).sum();
@@ -557,17 +559,17 @@ impl Picker<'_> {
         let overlap_bytes =
             KeyBounds::of(level0).map_or(0, |bounds| overlapping_bytes(base, &bounds));
         let freed = tombstones.saturating_mul(self.version.record_bytes().max(1));
-        let is_due =
-            freed.saturating_mul(FREED_SHARE_LEVEL0) >= self.version.level_bytes(0) + overlap_bytes;
+        let is_due = freed.saturating_mul(LEVEL0_FREED_DIVISOR)
+            >= self.version.level_bytes(0) + overlap_bytes;
         is_due.then(|| self.level0()).flatten()
     }
 
     /// Whether the tombstones of a table would free so much beneath it that it is worth the
     /// rewriting. Each tombstone is assumed to delete an expired record of average length, as long
     /// as there are expired records.
-    fn frees_much(&self, level: usize, table: &Arc<Table>) -> bool {
+    fn tombstones_free_enough(&self, level: usize, table: &Arc<Table>) -> bool {
         let tombstones = table.properties().tombstones();
-        if !self.hides_from_all(table) {
+        if !self.has_tombstones_at_watermark(table) {
             return false;
         }
         let clock_ms = self.version.point.clock_ms;
@@ -588,16 +590,16 @@ impl Picker<'_> {
                 .iter()
                 .map(|t| raw_bytes(t))
                 .sum::<u64>();
-        freed > 0 && freed.saturating_mul(HIDDEN_SHARE) >= rewritten
+        freed > 0 && freed.saturating_mul(HIDDEN_DIVISOR) >= rewritten
     }
 
     /// Plans to rewrite a table that has nothing beneath it and holds range tombstones together
     /// with the records they hide, so that both are dropped.
-    fn obsolete_ranges(&self) -> Option<Plan> {
+    fn obsolete_range_tombstones(&self) -> Option<Plan> {
         let is_obsolete = |level, table: &Arc<Table>| {
             let properties = table.properties();
-            properties.ranges > 0
-                && properties.ranges_gone_at <= self.watermark
+            properties.range_tombstones > 0
+                && properties.range_tombstones_obsolete_at <= self.watermark
                 && self.is_bottommost(level, table)
         };
         (1..LEVELS).find_map(|level| {
@@ -610,16 +612,18 @@ impl Picker<'_> {
 
     /// Whether a table of `level` hides so much from every reader in the tables beneath that it is
     /// worth the rewriting.
-    fn hides_much(&self, level: usize, table: &Arc<Table>) -> bool {
+    fn range_tombstones_free_enough(&self, level: usize, table: &Arc<Table>) -> bool {
         let properties = table.properties();
-        if properties.ranges == 0 || properties.ranges_gone_at > self.watermark {
+        if properties.range_tombstones == 0
+            || properties.range_tombstones_obsolete_at > self.watermark
+        {
             return false;
         }
         let beneath = (level + 1..LEVELS).flat_map(|below| self.version.level(below));
         let hidden: u64 = beneath.map(|other| hidden_bytes(table, other)).sum();
         let next = if level == 0 { self.targets.base_level } else { level + 1 };
         let overlap_bytes = overlapping_bytes(self.version.level(next), &KeyBounds::of_one(table));
-        hidden > 0 && hidden.saturating_mul(HIDDEN_SHARE) >= table.bytes() + overlap_bytes
+        hidden > 0 && hidden.saturating_mul(HIDDEN_DIVISOR) >= table.bytes() + overlap_bytes
     }
 
     fn refers_to_dead(&self, table: &Table) -> bool {
@@ -642,29 +646,30 @@ impl Picker<'_> {
     fn reclaim(&self, level: usize, table: &Arc<Table>) -> Option<Plan> {
         let properties = table.properties();
         // Checked first, because checking the levels below costs more: most tables end here.
-        if properties.garbage == 0 || !self.is_reached(table) {
+        if properties.garbage == 0 || !self.is_below_watermark(table) {
             return None;
         }
         let records = properties.records();
         let tombstones = properties.tombstones();
         let shadowed = properties.garbage.saturating_sub(tombstones);
         let is_bottommost = self.is_bottommost(level, table);
-        let is_wanted =
-            |dead: u64| self.scheduler.wants_space && dead > 0 && dead * WANTED_SHARE >= records;
+        let is_wanted = |dead: u64| {
+            self.scheduler.wants_space && dead > 0 && dead * LOW_SPACE_DIVISOR >= records
+        };
         let is_due = if is_bottommost {
-            properties.garbage * GARBAGE_SHARE >= records || is_wanted(properties.garbage)
+            properties.garbage * GARBAGE_DIVISOR >= records || is_wanted(properties.garbage)
         } else {
             // Rewriting in the same level keeps tombstones and would be repeated forever: merge
             // them down.
-            shadowed * SHADOWED_SHARE_UPPER >= records || is_wanted(shadowed)
+            shadowed * SHADOWED_DIVISOR >= records || is_wanted(shadowed)
         };
         if is_due && self.is_reclaimable(table) {
             let input = Input { level, tables: vec![table.clone()] };
             return self.plan(vec![input], level, false);
         }
         let should_merge_down = !is_bottommost
-            && (tombstones * GARBAGE_SHARE >= records || is_wanted(tombstones))
-            && self.hides_from_all(table)
+            && (tombstones * GARBAGE_DIVISOR >= records || is_wanted(tombstones))
+            && self.has_tombstones_at_watermark(table)
             && level + 1 < LEVELS;
         should_merge_down.then(|| self.merge_down(level, table)).flatten()
     }
@@ -676,16 +681,16 @@ impl Picker<'_> {
         let properties = table.properties();
         let is_passed = properties.reclaimable_at <= self.watermark;
         let is_new = properties.floor < self.watermark;
-        properties.garbage > 0 && (is_passed || (is_new && self.is_reached(table)))
+        properties.garbage > 0 && (is_passed || (is_new && self.is_below_watermark(table)))
     }
 
     /// Whether the table has tombstones and all of them hide what is beneath from every reader.
-    fn hides_from_all(&self, table: &Table) -> bool {
-        table.properties().tombstones() > 0 && self.is_reached(table)
+    fn has_tombstones_at_watermark(&self, table: &Table) -> bool {
+        table.properties().tombstones() > 0 && self.is_below_watermark(table)
     }
 
     /// Whether the watermark has reached everything that makes records of the table dead.
-    fn is_reached(&self, table: &Table) -> bool {
+    fn is_below_watermark(&self, table: &Table) -> bool {
         table.properties().reclaimable_at <= self.watermark.saturating_add(1)
     }
 

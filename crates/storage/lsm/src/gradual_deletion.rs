@@ -1,6 +1,7 @@
-//! Deletes files gradually, by truncating them in small steps. It is used for the *remains* of a
+//! Deletes files gradually, by truncating them in small steps. It is used for the files of a
 //! destroyed engine or of an aborted snapshot transfer. It is also used for the input files of a
-//! *rewrite*, the compaction that drops the other half's keys after a range (shard) has split.
+//! *split rewrite*, the compaction that drops the other half's keys after a range (shard) has
+//! split.
 //!
 //! A file system that is mounted with `discard` reports freed space to the device. Some devices do
 //! nothing else until they have processed it, which may take a millisecond or two for each MiB. So
@@ -20,15 +21,15 @@ use holdfast_env::{Disk, OpenMode};
 
 use crate::error::{Error, Result};
 use crate::generation::{blob_number, is_generation_name, table_number};
-use crate::open::{gone_path, parent_of};
+use crate::open::{abandoned_path, parent_of};
 
 /// Space that becomes free in one step, bytes.
 const STEP_BYTES: u64 = 2 << 20;
 /// The same for the files of a rewrite, whose range is serving writes.
-pub(crate) const REWRITE_STEP_BYTES: u64 = 512 << 10;
+pub(crate) const SPLIT_REWRITE_STEP_BYTES: u64 = 512 << 10;
 
-/// The files of an engine after [`Engine::abandon`](crate::Engine::abandon), or those of a snapshot
-/// that has arrived, after [`abandon_dir`](crate::abandon_dir).
+/// Deletes the files of an engine after [`Engine::abandon`](crate::Engine::abandon), or those of a
+/// snapshot that has arrived, after [`abandon_dir`](crate::abandon_dir).
 pub struct Remains {
     disk: Arc<dyn Disk>,
     files: Vec<PathBuf>,
@@ -42,7 +43,7 @@ impl Remains {
     /// Environment errors.
     pub fn find(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self> {
         // A destroyed engine's directory is renamed to `DIR.gone`.
-        let gone = gone_path(dir);
+        let gone = abandoned_path(dir);
         let failed = |error| Error::io("list", &gone, error);
         let mut files = Vec::new();
         let has_remains = disk.exists(&gone).map_err(failed)?;
@@ -65,17 +66,17 @@ impl Remains {
         Ok(Self { disk, files, step_bytes: STEP_BYTES })
     }
 
-    /// Returns the remains of a file that no manifest and no reader refers to any more.
-    pub(crate) fn of_rewritten(disk: Arc<dyn Disk>, file: PathBuf) -> Self {
-        Self { disk, files: vec![file], step_bytes: REWRITE_STEP_BYTES }
+    /// Returns the deletion of a file that no manifest and no reader refers to any more.
+    pub(crate) fn of_file(disk: Arc<dyn Disk>, file: PathBuf) -> Self {
+        Self { disk, files: vec![file], step_bytes: SPLIT_REWRITE_STEP_BYTES }
     }
 
     /// Frees up to 2 MiB; returns whether more is left. Waits for the disk. Between two steps, let
     /// others use it for as long as the last one took.
     ///
     /// # Errors
-    /// Environment errors: leave the rest to [`remove_remains`](crate::remove_remains), which also
-    /// removes the directories.
+    /// Environment errors: leave the rest to [`remove_abandoned`](crate::remove_abandoned), which
+    /// also removes the directories.
     pub fn shrink(&mut self) -> Result<bool> {
         let mut left = self.step_bytes;
         while let Some(path) = self.files.pop() {

@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use holdfast_env::{Disk, File, OpenMode};
 
-use crate::budget::RewriteStart;
-use crate::checksum::{BirthId, FileChecksum};
+use crate::budget::SplitRewriteStart;
+use crate::checksum::{FileChecksum, UniqueId};
 use crate::error::{Error, Result};
 use crate::generation::Generation;
 use crate::options::Compression;
 use crate::shared::Shared;
-use crate::table::{FileDescriptor, Handle, store_block};
+use crate::table::{BlockHandle, FileDescriptor, store_block};
 
 /// Bytes collected before they are written. The device gets no more at a time, because a sync of
 /// the write-ahead log has to wait for them.
@@ -23,7 +23,7 @@ pub(crate) const WRITE_BYTES: usize = 256 << 10;
 pub(crate) const RESERVE_BYTES: u64 = 8 << 20;
 
 /// A file being written.
-pub(crate) struct Sink {
+pub(crate) struct FileWriter {
     file: Arc<dyn File>,
     path: PathBuf,
     /// The file's future entry in the manifest.
@@ -39,38 +39,38 @@ pub(crate) struct Sink {
 #[derive(Clone)]
 pub(crate) struct Throttle {
     pub(crate) shared: Arc<Shared>,
-    /// The directory of LSM files that the job works on. It becomes *void*, which cancels the job,
+    /// The directory of LSM files that the job works on. It is invalidated, which cancels the job,
     /// when a Raft snapshot replaces it or the engine is destroyed.
     pub(crate) generation: Arc<Generation>,
     /// Whether the job waits for the rate limit. A flush does not.
     pub(crate) can_wait: bool,
     /// Set if the job only drops the keys that a split has given to another shard; a lower rate
     /// then applies.
-    pub(crate) rewrite: Option<RewriteStart>,
+    pub(crate) rewrite: Option<SplitRewriteStart>,
 }
 
 impl Throttle {
     /// Takes `bytes` from the budget; waits for them if the job can.
     ///
     /// # Errors
-    /// [`Error::Void`] if the generation has ended, even during the wait.
+    /// [`Error::Invalidated`] if the generation has ended, even during the wait.
     pub(crate) fn take(&self, bytes: u64) -> Result<()> {
-        let is_void = || self.generation.is_void();
-        self.shared.take_io(bytes, self.can_wait, &is_void);
+        let is_invalidated = || self.generation.is_invalidated();
+        self.shared.take_io(bytes, self.can_wait, &is_invalidated);
         if let Some(start) = self.rewrite {
-            self.shared.rewrites.wait_for(start, bytes, &is_void);
+            self.shared.split_rewrites.wait_for(start, bytes, &is_invalidated);
         }
         self.generation.check()
     }
 }
 
-impl Sink {
+impl FileWriter {
     /// Creates the file; nothing refers to it before its descriptor is in a manifest.
     pub(crate) fn create(
         disk: &dyn Disk,
         path: &Path,
         number: u64,
-        birth: BirthId,
+        birth: UniqueId,
         throttle: Throttle,
     ) -> Result<Self> {
         let file =
@@ -88,7 +88,7 @@ impl Sink {
     }
 
     /// Returns the random id of the file, which seeds its checksums.
-    pub(crate) fn birth(&self) -> BirthId {
+    pub(crate) fn birth(&self) -> UniqueId {
         self.descriptor.birth
     }
 
@@ -101,13 +101,13 @@ impl Sink {
         self.written + self.pending.len() as u64
     }
 
-    /// Appends plain bytes; call [`Sink::write_if_full`] now and then.
+    /// Appends plain bytes; call [`FileWriter::write_if_full`] now and then.
     pub(crate) fn append(&mut self, bytes: &[u8]) {
         self.pending.extend_from_slice(bytes);
     }
 
     /// Appends `content` as a block with its checksum trailer, and returns its location.
-    pub(crate) fn append_block(&mut self, content: &[u8], compression: Compression) -> Handle {
+    pub(crate) fn append_block(&mut self, content: &[u8], compression: Compression) -> BlockHandle {
         let birth = self.birth();
         let offset = self.position();
         store_block(content, compression, birth, offset, &mut self.pending)
@@ -129,7 +129,7 @@ impl Sink {
             .write_all_at(&self.pending, self.written)
             .map_err(|e| Error::io("write", &self.path, e))?;
         // Starts the writeback without waiting, so that the final sync has little left to do.
-        self.file.write_out(self.written, self.pending.len() as u64);
+        self.file.start_writeback(self.written, self.pending.len() as u64);
         self.hasher.update(&self.pending);
         self.written = end;
         self.pending.clear();
