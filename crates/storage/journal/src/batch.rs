@@ -1,8 +1,8 @@
 //! The format of a batch: the unit that one write appends to a segment (a file of the journal).
 //!
-//! A batch carries records, or is a *mark* or a *filler*; both are explained below. Its `claim`
-//! states how much of the log was already durable when the batch was written. A *group* is the log
-//! of one replica, and is *retired* (made unusable) if it may have lost a durable record. The
+//! A batch carries records, or is a *mark* or a *filler*; both are explained below. Its field
+//! `durable_below` states which batches were already durable when it was written. A *group* is the
+//! log of one replica, and is *retired* (made unusable) if it may have lost a durable record. The
 //! *journal* is the write-ahead log that all groups of a node share. The *segment seed* is derived
 //! from the journal's ID and the segment's number.
 //!
@@ -11,39 +11,39 @@
 //! Invariants:
 //! * A batch starts on a 512-byte boundary, right after the batch before it.
 //! * Batch numbers have no gaps; each batch contains the checksum of the one before it.
-//! * Every batch with a number below a valid batch's `claim` was durable once.
+//! * Every batch with a number below a valid batch's `durable_below` was durable once.
 //!
 //! ```text
 //! offset bytes field
-//!      0     8 checksum  xxh3-64 of bytes 8..80, seeded with segment seed + offset
-//!      8     4 magic     "HFJB"
-//!     12     1 kind      1 records, 2 mark, 3 filler
+//!      0     8 checksum          xxh3-64 of bytes 8..80, seeded with segment seed + offset
+//!      8     4 magic             "HFJB"
+//!     12     1 kind              1 records, 2 mark, 3 filler
 //!     13     3 zero
-//!     16     8 run       random number of the process run that wrote it
-//!     24     8 link      checksum of the batch before it
-//!     32     8 number    of the batch
-//!     40     8 claim     batches below this number were durable when this one was written
-//!     48     8 first     sequence number of its first record, or of the next to come
-//!     56     4 length    of the body
-//!     60     4 records   in the body
-//!     64     8 body sum  xxh3-64 of the body of a mark, seeded alike; else 0
-//!     72     8 oldest    sequence number of the oldest segment needed when it was written
-//!     80     n body      then zeros to a multiple of 512
+//!     16     8 run               random number of the process run that wrote it
+//!     24     8 previous_checksum of the batch before it
+//!     32     8 number            of the batch
+//!     40     8 durable_below     batches below this number were durable when this one was written
+//!     48     8 first             sequence number of its first record, or of the next to come
+//!     56     4 length            of the body
+//!     60     4 records           in the body
+//!     64     8 body sum          xxh3-64 of the body of a mark, seeded alike; else 0
+//!     72     8 oldest            sequence number of the oldest segment needed when it was written
+//!     80     n body              then zeros to a multiple of 512
 //! ```
 //!
-//! **Torn tail or corruption.** Nothing above the last claim was acknowledged, so a broken batch
-//! there was torn by a crash and is cut off. Everything below a claim was durable, so a broken
-//! batch there was damaged later. No claim would cover the last batch of a burst, so a *mark*
-//! follows it within 10 ms. The mark starts in another 4 KiB block than the batch it covers, so
-//! that one bad block cannot destroy both; a *filler*, whose body is zeros, bridges the gap.
+//! **Torn tail or corruption.** Nothing from the highest `durable_below` on is proved durable, so a
+//! broken batch there counts as torn by a crash and is cut off. Every batch below it was durable,
+//! so a broken one was damaged later. Nothing would prove the last batch of a burst durable, so a
+//! *mark* follows it within 10 ms. The mark starts in another 4 KiB block than the batch it covers,
+//! so that one bad block cannot destroy both; a *filler*, whose body is zeros, bridges the gap.
 //!
 //! **Lost or freed.** A segment is freed only after a durable batch records a later one as `oldest`
 //! and the *witness* does too. That is a small separate file which records the segments that must
 //! exist, in two copies. It is also enough if both copies do. A missing `oldest` segment was
 //! therefore lost, and every group that existed before the first remaining record is retired.
 //!
-//! `run` and `link` keep batches of an earlier run, left behind a torn tail, from being mistaken
-//! for a continuation of the batches that overwrote the beginning of that tail.
+//! `run` and `previous_checksum` keep batches of an earlier run, left behind a torn tail, from
+//! being mistaken for a continuation of the batches that overwrote the beginning of that tail.
 //!
 //! **Mark.** The body lists every group's last record before `first`, ordered by group. A group
 //! whose chain of records ends exactly there is intact, whatever else was damaged. Every segment
@@ -91,7 +91,7 @@ pub enum BatchKind {
 pub(crate) struct BatchHeader {
     pub(crate) kind: BatchKind,
     pub(crate) run: u64,
-    pub(crate) link: u64,
+    pub(crate) previous_checksum: u64,
     pub(crate) number: u64,
     pub(crate) claim: u64,
     pub(crate) first_sequence: u64,
@@ -102,14 +102,15 @@ pub(crate) struct BatchHeader {
 }
 
 impl BatchHeader {
-    /// Encodes the header. Returns it with its checksum, which is the next batch's link.
+    /// Encodes the header. Returns it with its checksum, which is the next batch's
+    /// `previous_checksum`.
     pub(crate) fn encode(&self, seed: u64) -> ([u8; BATCH_HEADER_BYTES], u64) {
         let mut bytes = [0; BATCH_HEADER_BYTES];
         let words = [
             0,
             u64::from(MAGIC) | (self.kind as u64) << 32,
             self.run,
-            self.link,
+            self.previous_checksum,
             self.number,
             self.claim,
             self.first_sequence,
@@ -146,7 +147,7 @@ impl BatchHeader {
         let header = Self {
             kind,
             run: u64_at(bytes, 16)?,
-            link: u64_at(bytes, 24)?,
+            previous_checksum: u64_at(bytes, 24)?,
             number: u64_at(bytes, 32)?,
             claim: u64_at(bytes, 40)?,
             first_sequence: u64_at(bytes, 48)?,
@@ -176,7 +177,7 @@ pub(crate) fn batch_bytes(body_bytes: u64) -> u64 {
 
 /// The entry of one group in a mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Tail {
+pub struct GroupTail {
     pub group: GroupId,
     /// Sequence number of its last record.
     pub last: u64,
@@ -185,7 +186,7 @@ pub struct Tail {
 }
 
 /// Encodes the body of a mark.
-pub(crate) fn encode_tails(tails: impl Iterator<Item = Tail>) -> Vec<u8> {
+pub(crate) fn encode_tails(tails: impl Iterator<Item = GroupTail>) -> Vec<u8> {
     let mut body = Vec::new();
     for tail in tails {
         let flags = if tail.retired { FLAG_RETIRED } else { 0 };
@@ -197,7 +198,7 @@ pub(crate) fn encode_tails(tails: impl Iterator<Item = Tail>) -> Vec<u8> {
 }
 
 /// Checks and reads the body of a mark.
-pub(crate) fn parse_tails(header: &BatchHeader, body: &[u8], seed: u64) -> Option<Vec<Tail>> {
+pub(crate) fn parse_tails(header: &BatchHeader, body: &[u8], seed: u64) -> Option<Vec<GroupTail>> {
     if xxh3_64_with_seed(body, seed) != header.body_checksum {
         return None;
     }
@@ -207,7 +208,7 @@ pub(crate) fn parse_tails(header: &BatchHeader, body: &[u8], seed: u64) -> Optio
     }
     entries
         .map(|entry| {
-            Some(Tail {
+            Some(GroupTail {
                 group: GroupId {
                     range: RangeId(u64_at(entry, 0)?),
                     replica: ReplicaId(u64_at(entry, 8)?),

@@ -12,11 +12,11 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::group::{LogPosition, RecordRef};
-use crate::ledger::RecordAddress;
+use crate::segment_table::RecordAddress;
 
 /// One entry: 24 bytes, since there may be many millions.
 #[derive(Clone, Copy, Debug)]
-struct Slot {
+struct EntrySlot {
     /// The number of its record in the whole journal.
     sequence: u64,
     address: RecordAddress,
@@ -27,14 +27,14 @@ struct Slot {
 
 /// Entries by index.
 #[derive(Debug, Default)]
-pub(crate) struct Entries {
+pub(crate) struct ReplayedEntries {
     /// Runs by their first index; none is empty.
-    runs: BTreeMap<u64, VecDeque<Slot>>,
+    runs: BTreeMap<u64, VecDeque<EntrySlot>>,
     /// Terms and leaders seen so far, newest last.
     leaders: Vec<(u64, u64)>,
 }
 
-impl Entries {
+impl ReplayedEntries {
     /// Adds an appended entry; returns false if there is an entry with this index or a higher one.
     pub(crate) fn append(&mut self, position: LogPosition, record: RecordRef) -> bool {
         let slot = self.slot(position, record);
@@ -64,14 +64,14 @@ impl Entries {
         before.is_none_or(|before| before.leader == slot.leader)
     }
 
-    fn slot(&mut self, position: LogPosition, record: RecordRef) -> Slot {
+    fn slot(&mut self, position: LogPosition, record: RecordRef) -> EntrySlot {
         let leader = (position.term, position.leader);
         let known = self.leaders.iter().rposition(|known| *known == leader);
         let number = known.unwrap_or_else(|| {
             self.leaders.push(leader);
             self.leaders.len() - 1
         });
-        Slot {
+        EntrySlot {
             sequence: record.sequence,
             address: record.address,
             bytes: u32::try_from(record.bytes).expect("a record fits a segment"),
@@ -80,7 +80,7 @@ impl Entries {
     }
 
     /// Stores `slot` at `index`; returns the slot it replaces.
-    fn set(&mut self, index: u64, slot: Slot) -> Option<Slot> {
+    fn set(&mut self, index: u64, slot: EntrySlot) -> Option<EntrySlot> {
         if let Some((first, run)) = self.runs.range_mut(..=index).next_back() {
             let at = index - first;
             if at == run.len() as u64 {
@@ -152,13 +152,13 @@ mod tests {
         RecordRef { sequence, bytes: 64, address: RecordAddress { segment: 1, offset: 8192 } }
     }
 
-    fn found(entries: Entries) -> Vec<(u64, u64)> {
+    fn found(entries: ReplayedEntries) -> Vec<(u64, u64)> {
         entries.into_iter().map(|(position, record)| (position.index, record.sequence)).collect()
     }
 
     #[test]
     fn moved_entries_that_lie_behind_later_ones_join_them() {
-        let mut entries = Entries::default();
+        let mut entries = ReplayedEntries::default();
         assert!(entries.append(at(7), record(1)) && entries.append(at(8), record(2)));
         assert!(entries.insert(at(3), record(3)) && entries.insert(at(4), record(4)));
         assert!(!entries.are_contiguous(None));
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn truncating_and_purging_cut_runs_where_they_have_to() {
-        let mut entries = Entries::default();
+        let mut entries = ReplayedEntries::default();
         for index in 10..20 {
             assert!(entries.append(at(index), record(index)));
         }
@@ -183,7 +183,7 @@ mod tests {
         assert!(entries.append(at(15), record(30)));
         entries.truncate_from(13);
         assert_eq!(found(entries), [(12, 12)]);
-        let mut entries = Entries::default();
+        let mut entries = ReplayedEntries::default();
         assert!(entries.append(at(1), record(1)));
         entries.purge_to(u64::MAX - 1);
         entries.truncate_from(0);
@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn what_contradicts_an_earlier_entry_is_said() {
-        let mut entries = Entries::default();
+        let mut entries = ReplayedEntries::default();
         assert!(entries.append(at(1), record(1)) && entries.append(at(2), record(2)));
         assert!(!entries.append(at(2), record(3)), "appended twice");
         assert!(!entries.append(at(1), record(3)), "below the end");

@@ -133,11 +133,11 @@ impl Error {
 }
 
 /// Adds the file and the operation to an I/O error.
-pub(crate) trait At<T> {
+pub(crate) trait IoContext<T> {
     fn at(self, operation: &'static str, path: &std::path::Path) -> Result<T>;
 }
 
-impl<T> At<T> for io::Result<T> {
+impl<T> IoContext<T> for io::Result<T> {
     fn at(self, operation: &'static str, path: &std::path::Path) -> Result<T> {
         self.map_err(|source| Error::Io { operation, path: path.to_path_buf(), source })
     }

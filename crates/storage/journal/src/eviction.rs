@@ -57,8 +57,7 @@ impl Writer {
         let mut state = self.journal.lock();
         if cursor.is_none() {
             let needed = state.queue.shrink();
-            // `idle` is the writer's spare buffer.
-            self.idle.shrink(needed);
+            self.spare_buffer.shrink(needed);
         }
         state.requeue_retained();
         let (unused, next) = state.take_unused(cursor.unwrap_or_default());

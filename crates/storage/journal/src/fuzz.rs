@@ -98,7 +98,7 @@ fn use_mark(bytes: &[u8]) -> bool {
     let header = BatchHeader {
         kind: BatchKind::Mark,
         run: 1,
-        link: 1,
+        previous_checksum: 1,
         number: 1,
         claim: 1,
         first_sequence: 1,

@@ -3,8 +3,8 @@
 //!
 //! The *journal* is the write-ahead log that all groups of a node share. Besides entries, a group
 //! has *state records*: its creation, purge position, vote and committed position. Only the newest
-//! of each kind is needed. Records that are needed are *live*, and the [`Ledger`] counts their
-//! bytes for each segment file.
+//! of each kind is needed. Records that are needed are *live*, and the [`SegmentTable`] counts
+//! their bytes for each segment file.
 //!
 //! Owns: the index of a group, its share of the cache.
 //! Must never know: other groups, files.
@@ -18,8 +18,8 @@ use std::fmt;
 use bytes::Bytes;
 use holdfast_model::{RangeId, ReplicaId};
 
-use crate::ledger::{Ledger, RecordAddress};
 use crate::record::{RecordKind, record_bytes};
+use crate::segment_table::{RecordAddress, SegmentTable};
 
 /// Identifies one log: a replica of a range (shard).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -72,7 +72,7 @@ pub(crate) struct RecordRef {
 
 /// An entry's item in the index.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Slot {
+pub(crate) struct EntrySlot {
     pub(crate) sequence: u64,
     /// Record bytes of this and all entries before it, since the group was opened.
     end_bytes: u64,
@@ -81,7 +81,7 @@ pub(crate) struct Slot {
 
 /// Consecutive entries of one leader.
 #[derive(Clone, Copy, Debug)]
-struct Run {
+struct LeaderRun {
     first: u64,
     term: u64,
     leader: u64,
@@ -110,20 +110,20 @@ pub(crate) struct Group {
     pub(crate) vote: Option<Bytes>,
     pub(crate) committed: Option<LogPosition>,
     /// Whether `committed` has changed and its record is yet to be queued for the writer.
-    pub(crate) committed_waits: bool,
+    pub(crate) committed_pending: bool,
     pub(crate) purged: Option<LogPosition>,
     state_records: BTreeMap<RecordKind, RecordRef>,
     /// The log index of the first of `slots`.
     first: u64,
-    slots: VecDeque<Slot>,
+    slots: VecDeque<EntrySlot>,
     /// `end_bytes` of the entry before the first.
     start_bytes: u64,
-    runs: VecDeque<Run>,
+    runs: VecDeque<LeaderRun>,
     /// The payloads of the newest entries.
     cache: VecDeque<Bytes>,
     /// The log index below which payloads were already cached at the last complete eviction sweep
     /// ([`Group::take_unused`]). The next sweep evicts them.
-    seen: u64,
+    swept_below: u64,
     /// The log index below which cached payloads have their own allocation, and so keep no larger
     /// buffer alive.
     detached: u64,
@@ -175,11 +175,11 @@ impl Group {
     }
 
     /// Returns the slot of the entry at `index`.
-    pub(crate) fn slot(&self, index: u64) -> Option<Slot> {
+    pub(crate) fn slot(&self, index: u64) -> Option<EntrySlot> {
         self.slots.get(usize::try_from(index.checked_sub(self.first)?).ok()?).copied()
     }
 
-    fn slot_mut(&mut self, index: u64) -> Option<&mut Slot> {
+    fn slot_mut(&mut self, index: u64) -> Option<&mut EntrySlot> {
         self.slots.get_mut(usize::try_from(index.checked_sub(self.first)?).ok()?)
     }
 
@@ -236,13 +236,13 @@ impl Group {
             self.first = position.index;
             self.runs.clear();
         }
-        let same = |run: &Run| run.term == position.term && run.leader == position.leader;
+        let same = |run: &LeaderRun| run.term == position.term && run.leader == position.leader;
         if !self.runs.back().is_some_and(same) {
             let LogPosition { term, leader, index } = position;
-            self.runs.push_back(Run { first: index, term, leader });
+            self.runs.push_back(LeaderRun { first: index, term, leader });
         }
         let end = self.slots.back().map_or(self.start_bytes, |slot| slot.end_bytes);
-        self.slots.push_back(Slot { sequence, end_bytes: end + slot_bytes, address });
+        self.slots.push_back(EntrySlot { sequence, end_bytes: end + slot_bytes, address });
     }
 
     /// Caches the payload of the entry pushed last. Returns its cache charge.
@@ -283,7 +283,7 @@ impl Group {
     pub(crate) fn take_unused(&mut self, budget: &mut usize, unused: &mut Vec<Bytes>) -> u64 {
         let mut charge = 0;
         while *budget > 0 {
-            if let Some(payload) = self.pop_below(self.seen) {
+            if let Some(payload) = self.pop_below(self.swept_below) {
                 charge += cache_charge(&payload);
                 *budget -= 1;
                 unused.push(payload);
@@ -291,7 +291,7 @@ impl Group {
                 *budget = budget.saturating_sub(1 + shared.len() / COPIED_BYTES);
                 unused.push(shared);
             } else {
-                self.seen = self.next_index().unwrap_or(0);
+                self.swept_below = self.next_index().unwrap_or(0);
                 shrink(&mut self.slots);
                 shrink(&mut self.cache);
                 break;
@@ -303,7 +303,7 @@ impl Group {
     /// Whether the cache still has any payload up to `index`, and had all of them at the last
     /// sweep. The log may have been truncated below `index` since.
     pub(crate) fn keeps(&self, index: u64) -> bool {
-        let is_seen = self.last_index().is_some_and(|last| last.min(index) < self.seen);
+        let is_seen = self.last_index().is_some_and(|last| last.min(index) < self.swept_below);
         is_seen && self.first_cached().is_some_and(|first| first <= index)
     }
 
@@ -319,7 +319,7 @@ impl Group {
     fn detach_next(&mut self) -> Option<Bytes> {
         let first = self.first_cached()?;
         let index = self.detached.max(first);
-        if index >= self.seen || !self.is_in_tail(index) {
+        if index >= self.swept_below || !self.is_in_tail(index) {
             return None;
         }
         let payload = self.cache.get_mut(usize::try_from(index - first).ok()?)?;
@@ -336,20 +336,25 @@ impl Group {
 
     /// Removes entries from `index` on; their records are dead once `sequence` is durable. Returns
     /// the cache charge freed.
-    pub(crate) fn truncate_from(&mut self, index: u64, ledger: &mut Ledger, sequence: u64) -> u64 {
+    pub(crate) fn truncate_from(
+        &mut self,
+        index: u64,
+        segment_table: &mut SegmentTable,
+        sequence: u64,
+    ) -> u64 {
         let mut charge = 0;
         while self.last_index().is_some_and(|last| last >= index) {
             charge += self.cache.pop_back().map_or(0, |payload| cache_charge(&payload));
             let last = self.last_index().unwrap_or(0);
             let bytes = self.record_bytes_of(last).unwrap_or(0);
             if let Some(slot) = self.slots.pop_back() {
-                self.release(slot.address, bytes, ledger, sequence);
+                self.release(slot.address, bytes, segment_table, sequence);
             }
         }
         while self.runs.back().is_some_and(|run| run.first >= index) {
             self.runs.pop_back();
         }
-        self.seen = self.seen.min(index);
+        self.swept_below = self.swept_below.min(index);
         self.detached = self.detached.min(index);
         charge
     }
@@ -359,7 +364,7 @@ impl Group {
     pub(crate) fn purge_to(
         &mut self,
         upto: LogPosition,
-        ledger: &mut Ledger,
+        segment_table: &mut SegmentTable,
         sequence: u64,
     ) -> u64 {
         let mut charge = 0;
@@ -370,7 +375,7 @@ impl Group {
             if let Some(slot) = self.slots.pop_front() {
                 let bytes = slot.end_bytes - self.start_bytes;
                 self.start_bytes = slot.end_bytes;
-                self.release(slot.address, bytes, ledger, sequence);
+                self.release(slot.address, bytes, segment_table, sequence);
             }
             self.first += 1;
         }
@@ -391,12 +396,12 @@ impl Group {
         &mut self,
         kind: RecordKind,
         record: RecordRef,
-        ledger: &mut Ledger,
+        segment_table: &mut SegmentTable,
         at: u64,
     ) {
         let before = self.state_records.insert(kind, record);
         if let Some(before) = before {
-            self.release(before.address, before.bytes, ledger, at);
+            self.release(before.address, before.bytes, segment_table, at);
         }
     }
 
@@ -407,7 +412,7 @@ impl Group {
         index: u64,
         (sequence, replaced): (u64, u64),
         address: RecordAddress,
-        ledger: &mut Ledger,
+        segment_table: &mut SegmentTable,
     ) {
         let Some(bytes) = self.record_bytes_of(index) else { return };
         let Some(slot) = self.slot_mut(index) else { return };
@@ -417,8 +422,8 @@ impl Group {
         let old = slot.address;
         slot.sequence = sequence;
         slot.address = address;
-        self.release(old, bytes, ledger, sequence + 1);
-        self.add_live(address, bytes, ledger);
+        self.release(old, bytes, segment_table, sequence + 1);
+        self.add_live(address, bytes, segment_table);
     }
 
     /// Does the same as [`Group::set_entry_address`] for the state record queued as `sequence`.
@@ -427,7 +432,7 @@ impl Group {
         kind: RecordKind,
         (sequence, replaced): (u64, u64),
         address: RecordAddress,
-        ledger: &mut Ledger,
+        segment_table: &mut SegmentTable,
     ) {
         let Some(record) =
             self.state_records.get_mut(&kind).filter(|record| record.sequence == replaced)
@@ -438,14 +443,14 @@ impl Group {
         let bytes = record.bytes;
         record.sequence = sequence;
         record.address = address;
-        self.release(old, bytes, ledger, sequence + 1);
-        self.add_live(address, bytes, ledger);
+        self.release(old, bytes, segment_table, sequence + 1);
+        self.add_live(address, bytes, segment_table);
     }
 
     /// Releases all records, dead once `sequence` is durable. Returns the cache charge freed.
-    pub(crate) fn release_all(&mut self, ledger: &mut Ledger, sequence: u64) -> u64 {
+    pub(crate) fn release_all(&mut self, segment_table: &mut SegmentTable, sequence: u64) -> u64 {
         for (segment, bytes) in std::mem::take(&mut self.live) {
-            ledger.remove(segment, bytes, sequence);
+            segment_table.remove(segment, bytes, sequence);
         }
         self.state_records.clear();
         self.slots.clear();
@@ -459,15 +464,20 @@ impl Group {
     }
 
     /// Returns the entries stored in `segment` with their indexes, lowest first.
-    pub(crate) fn indexes_in(&self, segment: u32) -> impl Iterator<Item = (u64, Slot)> {
+    pub(crate) fn indexes_in(&self, segment: u32) -> impl Iterator<Item = (u64, EntrySlot)> {
         let slots = self.slots.iter().copied();
         (self.first..).zip(slots).filter(move |(_, slot)| slot.address.segment == segment)
     }
 
     /// Restores a state record that recovery found.
-    pub(crate) fn restore(&mut self, kind: RecordKind, record: RecordRef, ledger: &mut Ledger) {
+    pub(crate) fn restore(
+        &mut self,
+        kind: RecordKind,
+        record: RecordRef,
+        segment_table: &mut SegmentTable,
+    ) {
         self.state_records.insert(kind, record);
-        self.add_live(record.address, record.bytes, ledger);
+        self.add_live(record.address, record.bytes, segment_table);
     }
 
     /// Restores the entries that recovery found, lowest index first. Neighbours in the same segment
@@ -475,33 +485,39 @@ impl Group {
     pub(crate) fn restore_entries(
         &mut self,
         entries: impl Iterator<Item = (LogPosition, RecordRef)>,
-        ledger: &mut Ledger,
+        segment_table: &mut SegmentTable,
     ) {
         let (mut address, mut bytes) = (RecordAddress::default(), 0);
         for (position, at) in entries {
             self.push(position, at.bytes, (at.sequence, at.address));
             if at.address.segment != address.segment && bytes > 0 {
-                self.add_live(address, bytes, ledger);
+                self.add_live(address, bytes, segment_table);
                 bytes = 0;
             }
             address = at.address;
             bytes += at.bytes;
         }
         if bytes > 0 {
-            self.add_live(address, bytes, ledger);
+            self.add_live(address, bytes, segment_table);
         }
     }
 
-    fn add_live(&mut self, address: RecordAddress, bytes: u64, ledger: &mut Ledger) {
-        ledger.add(address, bytes);
+    fn add_live(&mut self, address: RecordAddress, bytes: u64, segment_table: &mut SegmentTable) {
+        segment_table.add(address, bytes);
         *self.live.entry(address.segment).or_default() += bytes;
     }
 
-    fn release(&mut self, address: RecordAddress, bytes: u64, ledger: &mut Ledger, sequence: u64) {
+    fn release(
+        &mut self,
+        address: RecordAddress,
+        bytes: u64,
+        segment_table: &mut SegmentTable,
+        sequence: u64,
+    ) {
         if !address.is_written() {
             return;
         }
-        ledger.remove(address.segment, bytes, sequence);
+        segment_table.remove(address.segment, bytes, sequence);
         let left = self.live.entry(address.segment).or_default();
         *left = left.saturating_sub(bytes);
         if *left == 0 {
@@ -573,7 +589,7 @@ mod tests {
         }
         group.take_unused(&mut 1, &mut Vec::new());
         assert!(group.slots.capacity() as u64 >= COUNT);
-        group.purge_to(at(COUNT - 10), &mut Ledger::default(), COUNT);
+        group.purge_to(at(COUNT - 10), &mut SegmentTable::default(), COUNT);
         group.take_unused(&mut 1, &mut Vec::new());
         assert!(group.slots.capacity() < 5_000, "{} places", group.slots.capacity());
         assert_eq!(group.log_state().last, Some(at(COUNT)));

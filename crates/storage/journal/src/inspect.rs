@@ -16,14 +16,14 @@ use std::sync::atomic::AtomicUsize;
 use bytes::Bytes;
 use holdfast_env::{Disk, OpenMode};
 
-use crate::batch::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, Tail, parse_tails};
-use crate::error::{At, Error, Result};
+use crate::batch::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, GroupTail, parse_tails};
+use crate::error::{Error, IoContext, Result};
 use crate::group::{GroupId, LogPosition};
-use crate::ledger::Ledger;
 use crate::record::RecordKind;
 use crate::recovery::{Files, Recovery, describe, open_segments};
-use crate::scan::Window;
+use crate::scan::ReadBuffer;
 use crate::segment::{FileName, SEGMENT_HEADER_BYTES, Segment, SegmentHeader, seed};
+use crate::segment_table::SegmentTable;
 use crate::walk::{Scanner, parse_records};
 use crate::witness::WitnessState;
 
@@ -54,7 +54,8 @@ pub struct InspectedBatch {
     pub bytes: u64,
     pub kind: BatchKind,
     pub number: u64,
-    /// Batches below this number were durable when it was written.
+    /// Batches below this number were durable when it was written. The command prints it as
+    /// "claim".
     pub claim: u64,
     /// Sequence number of its first record.
     pub first_sequence: u64,
@@ -68,7 +69,7 @@ pub struct InspectedBatch {
     /// Its intact records.
     pub records: Vec<InspectedRecord>,
     /// If it is a mark: the last record of each group.
-    pub tails: Vec<Tail>,
+    pub tails: Vec<GroupTail>,
 }
 
 /// Iterates over the batches of a segment file whose header is intact, including the remains of
@@ -78,10 +79,10 @@ pub struct SegmentInspector {
     header: SegmentHeader,
     segment: Segment,
     /// The read buffer.
-    window: Window,
+    window: ReadBuffer,
     offset: u64,
     /// The checksum of the previous batch.
-    link: Option<u64>,
+    previous_checksum: Option<u64>,
 }
 
 impl SegmentInspector {
@@ -104,8 +105,8 @@ impl SegmentInspector {
             seed: seed(header.journal, header.sequence),
             readers: AtomicUsize::new(0),
         };
-        let window = Window::default();
-        Ok(Self { header, segment, window, offset: SEGMENT_HEADER_BYTES, link: None })
+        let window = ReadBuffer::default();
+        Ok(Self { header, segment, window, offset: SEGMENT_HEADER_BYTES, previous_checksum: None })
     }
 
     /// Whether a file is a segment in use, by its name.
@@ -120,9 +121,11 @@ impl SegmentInspector {
     fn advance(&mut self) -> Option<InspectedBatch> {
         let found = self.window.next_header(&self.segment, self.offset);
         let (offset, header, checksum) = found?;
-        let linked = self.link.is_none_or(|link| link == header.link);
+        let linked = self
+            .previous_checksum
+            .is_none_or(|previous_checksum| previous_checksum == header.previous_checksum);
         self.offset = offset + header.batch_bytes();
-        self.link = Some(checksum);
+        self.previous_checksum = Some(checksum);
         let mut batch = InspectedBatch {
             offset,
             bytes: header.batch_bytes(),
@@ -222,16 +225,16 @@ pub fn inspect_directory(disk: &dyn Disk, directory: &Path) -> Result<InspectedJ
     let mut scanner = Scanner::new(&segments, witness);
     scanner.run();
     let used = segments.get(..=scanner.end.segment).unwrap_or_default();
-    let mut ledger = Ledger::default();
+    let mut segment_table = SegmentTable::default();
     for open in used {
-        ledger.open(std::sync::Arc::clone(&open.segment));
+        segment_table.open(std::sync::Arc::clone(&open.segment));
     }
     found.end = scanner.end.offset;
     found.recovery = scanner.report;
     found.recovery.segments = used.len();
     found.recovery.scanned_bytes = scanner.window.scanned_bytes;
-    describe(&scanner.replay.finish(&mut ledger), &mut found.recovery);
-    found.segments = ledger
+    describe(&scanner.replay.finish(&mut segment_table), &mut found.recovery);
+    found.segments = segment_table
         .segments
         .values()
         .map(|entry| InspectedSegment {

@@ -17,7 +17,7 @@ use smallvec::SmallVec;
 
 use crate::error::{Error, Result};
 use crate::group::{Entry, GroupId, LogPosition, LogState};
-use crate::queue::{Done, Wake};
+use crate::queue::{Done, WakePolicy};
 use crate::read;
 use crate::state::JournalState;
 use crate::stats::Stats;
@@ -135,13 +135,13 @@ impl Journal {
     /// [`Error::Full`](crate::Error::Full): nothing was queued; purge or wait, then retry. Other
     /// caller errors change nothing. After any error `done` is dropped without being called.
     pub fn append(&self, group: GroupId, entries: Vec<Entry>, done: Done) -> Result<()> {
-        self.append_waking(group, &entries, &mut Some(done), Wake::Now)
+        self.append_waking(group, &entries, &mut Some(done), WakePolicy::Now)
     }
 
     /// Appends like [`Journal::append`], for a caller that is about to append more. The wake-up of
-    /// the writer is *held* back until [`Journal::release`], so that one sync covers all appends.
+    /// the writer is deferred until [`Journal::release`], so that one sync covers all appends.
     ///
-    /// The entries themselves are not held back: any other write includes them. Without a release
+    /// The entries themselves are not deferred: any other write includes them. Without a release
     /// they are written when the next mark is due, some milliseconds later.
     ///
     /// # Errors
@@ -153,10 +153,10 @@ impl Journal {
         entries: &[Entry],
         done: &mut Option<Done>,
     ) -> Result<()> {
-        self.append_waking(group, entries, done, Wake::AtRelease)
+        self.append_waking(group, entries, done, WakePolicy::AtRelease)
     }
 
-    /// Wakes the writer for the entries of all calls of [`Journal::append_held`] so far.
+    /// Wakes the writer for the entries of all calls of [`Journal::append_deferring_wake`] so far.
     pub fn release(&self) {
         let released = self.change(|state| {
             state.queue.release();
@@ -170,7 +170,7 @@ impl Journal {
         group: GroupId,
         entries: &[Entry],
         done: &mut Option<Done>,
-        wake: Wake,
+        wake: WakePolicy,
     ) -> Result<()> {
         // The superseded callback is dropped here, after the lock was released.
         let superseded = self.change(|state| state.append(group, entries, done, wake))?;
@@ -345,7 +345,7 @@ impl Journal {
     /// most first. To free it, make their engines durable and purge their logs.
     pub fn pins(&self) -> Vec<(GroupId, u64)> {
         let state = self.lock();
-        let Some(oldest) = state.ledger.oldest().map(|entry| entry.segment.sequence) else {
+        let Some(oldest) = state.segment_table.oldest().map(|entry| entry.segment.sequence) else {
             return Vec::new();
         };
         let live = state.groups.iter().map(|(group, state)| (*group, state.live_in(oldest)));
@@ -360,8 +360,8 @@ impl Journal {
     /// groups together. A follower that needs an earlier entry gets a snapshot instead.
     pub fn retained_from(&self, group: GroupId) -> u64 {
         let mut state = self.lock();
-        let allowance = state.allowance();
-        state.readable(group).map(|group| group.index_within(allowance)).unwrap_or(0)
+        let retention_allowance = state.retention_allowance();
+        state.readable(group).map(|group| group.index_within(retention_allowance)).unwrap_or(0)
     }
 
     /// Record bytes of the entries a group holds.
@@ -382,7 +382,7 @@ impl Journal {
     /// Bytes that the segments take on disk, including their free parts and the prepared ones.
     pub fn file_bytes(&self) -> u64 {
         let state = self.lock();
-        state.ledger.bytes() + state.spare_bytes()
+        state.segment_table.bytes() + state.spare_bytes()
     }
 
     /// Bytes all segments together may take.

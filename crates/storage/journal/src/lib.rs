@@ -48,7 +48,6 @@ mod fuzz;
 mod group;
 mod inspect;
 mod journal;
-mod ledger;
 mod options;
 mod pauses;
 mod queue;
@@ -60,6 +59,7 @@ mod scan;
 #[cfg(all(test, shuttle))]
 mod schedules;
 mod segment;
+mod segment_table;
 mod sizing;
 mod space;
 mod state;
@@ -68,7 +68,7 @@ mod walk;
 mod witness;
 mod writer;
 
-pub use batch::{BatchKind, Tail};
+pub use batch::{BatchKind, GroupTail};
 pub use error::{Error, Result};
 pub use group::{Entry, GroupId, LogPosition, LogState};
 pub use inspect::{

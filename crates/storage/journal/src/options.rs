@@ -33,7 +33,7 @@ pub const SEGMENTS_MIN: u64 = 4;
 pub(crate) const SPARES: usize = 2;
 /// Up to 1 / this of the segments may be kept as spares, instead of being deleted and created again
 /// when the log shrinks and grows.
-const SPARE_SHARE: usize = 8;
+const SPARE_DIVISOR: usize = 8;
 /// Maximum live bytes moved for each dead byte reclaimed, if the journal is nearly full.
 pub(crate) const REWRITE_FACTOR_MAX: u64 = 4;
 /// Bytes of one group's entry in a mark.
@@ -148,7 +148,7 @@ impl JournalOptions {
     /// segments begin before the oldest ones are free, new spares are created, and the freed files
     /// would otherwise have to be deleted.
     pub(crate) fn spares_max(&self) -> usize {
-        (self.segments_max() / SPARE_SHARE).max(2 * SPARES)
+        (self.segments_max() / SPARE_DIVISOR).max(2 * SPARES)
     }
 }
 

@@ -33,7 +33,7 @@ const EARLIER_WEIGHT: u32 = 7;
 
 /// The pauses between writes that callers wait for.
 #[derive(Debug, Default)]
-pub(crate) struct Pauses {
+pub(crate) struct MarkScheduler {
     /// Exponential moving average of their length.
     mean: Duration,
     /// The beginning of the current pause; `None` during a write.
@@ -44,7 +44,7 @@ pub(crate) struct Pauses {
     are_marks_late: bool,
 }
 
-impl Pauses {
+impl MarkScheduler {
     /// Begins a pause at `now`, when a write or a mark has ended, unless one has begun.
     pub(crate) fn begin(&mut self, now: Duration, has_mark: bool) {
         self.since.get_or_insert(now);
@@ -92,40 +92,40 @@ mod tests {
     const USUAL: Duration = Duration::from_millis(5);
 
     /// Lets writes pause for this many milliseconds, as often as it takes to make that the mean.
-    fn pause(pauses: &mut Pauses, milliseconds: u64) {
+    fn pause(mark_scheduler: &mut MarkScheduler, milliseconds: u64) {
         for hour in (1..50).map(|number| Duration::from_secs(3_600 * number)) {
-            pauses.begin(hour, false);
-            pauses.end(hour + Duration::from_millis(milliseconds));
+            mark_scheduler.begin(hour, false);
+            mark_scheduler.end(hour + Duration::from_millis(milliseconds));
         }
     }
 
     /// Has a write wait for a mark that was written after the current delay.
-    fn wait_for_mark(pauses: &mut Pauses) {
-        let delay = pauses.mark_delay(USUAL);
-        pauses.begin(Duration::ZERO, false);
-        pauses.end_in_mark(delay);
+    fn wait_for_mark(mark_scheduler: &mut MarkScheduler) {
+        let delay = mark_scheduler.mark_delay(USUAL);
+        mark_scheduler.begin(Duration::ZERO, false);
+        mark_scheduler.end_in_mark(delay);
     }
 
     #[test]
     fn marks_wait_for_the_next_write_once_one_had_to_wait_if_it_mostly_comes_soon() {
-        let mut pauses = Pauses::default();
-        pause(&mut pauses, 4);
-        assert_eq!(pauses.mark_delay(USUAL), USUAL, "no write had to wait");
+        let mut mark_scheduler = MarkScheduler::default();
+        pause(&mut mark_scheduler, 4);
+        assert_eq!(mark_scheduler.mark_delay(USUAL), USUAL, "no write had to wait");
         let cases = [(4, DELAY_MAX), (6, DELAY_MAX), (11, USUAL), (0, DELAY_MAX)];
         for (milliseconds, expected) in cases {
-            pause(&mut pauses, milliseconds);
-            wait_for_mark(&mut pauses);
-            assert_eq!(pauses.mark_delay(USUAL), expected, "pauses of {milliseconds} ms");
+            pause(&mut mark_scheduler, milliseconds);
+            wait_for_mark(&mut mark_scheduler);
+            assert_eq!(mark_scheduler.mark_delay(USUAL), expected, "pauses of {milliseconds} ms");
         }
     }
 
     #[test]
     fn a_long_pause_among_short_ones_changes_nothing() {
-        let mut pauses = Pauses::default();
-        pause(&mut pauses, 4);
-        pauses.begin(Duration::ZERO, false);
-        pauses.end(Duration::from_secs(3_600));
-        wait_for_mark(&mut pauses);
-        assert_eq!(pauses.mark_delay(USUAL), DELAY_MAX);
+        let mut mark_scheduler = MarkScheduler::default();
+        pause(&mut mark_scheduler, 4);
+        mark_scheduler.begin(Duration::ZERO, false);
+        mark_scheduler.end(Duration::from_secs(3_600));
+        wait_for_mark(&mut mark_scheduler);
+        assert_eq!(mark_scheduler.mark_delay(USUAL), DELAY_MAX);
     }
 }

@@ -1,6 +1,6 @@
 //! The queue of encoded records that wait for the journal's writer thread.
 //!
-//! Appends fill one [`Work`] buffer while the writer writes and syncs the other. A *group* is the
+//! Appends fill one [`WriteBuffer`] while the writer writes and syncs the other. A *group* is the
 //! Raft log of one replica.
 //!
 //! The *journal* is the write-ahead log that all replicas of a node share, and a *segment* is one
@@ -18,8 +18,8 @@ use std::io;
 use bytes::Bytes;
 
 use crate::group::{GroupId, LogPosition};
-use crate::ledger::RecordAddress;
 use crate::record::{RECORD_HEADER_BYTES, RecordHeader, RecordKind, record_bytes};
+use crate::segment_table::RecordAddress;
 
 /// Callback that is called once, without locks held, when the records it was queued with are
 /// durable or can never become durable.
@@ -34,7 +34,7 @@ const SHRINK_FACTOR: usize = 4;
 
 /// The moment at which an append wakes the writer.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Wake {
+pub(crate) enum WakePolicy {
     /// Immediately.
     Now,
     /// At [`Queue::release`], which the caller calls after its last append, so that one sync covers
@@ -44,7 +44,7 @@ pub(crate) enum Wake {
 
 /// A record that waits, or is being written.
 #[derive(Debug)]
-pub(crate) struct Queued {
+pub(crate) struct QueuedRecord {
     pub(crate) group: GroupId,
     pub(crate) kind: RecordKind,
     pub(crate) sequence: u64,
@@ -67,16 +67,16 @@ pub(crate) struct Queued {
 
 /// The buffer capacity that the largest recent batch needed.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Capacity {
+pub(crate) struct BufferCapacity {
     bytes: usize,
     records: usize,
 }
 
 /// The records that the writer takes at once, with their callbacks.
 #[derive(Default)]
-pub(crate) struct Work {
+pub(crate) struct WriteBuffer {
     pub(crate) buffer: Vec<u8>,
-    pub(crate) records: Vec<Queued>,
+    pub(crate) records: Vec<QueuedRecord>,
     pub(crate) bytes: u64,
     /// Size of the longest record, bytes.
     pub(crate) largest: u64,
@@ -85,7 +85,7 @@ pub(crate) struct Work {
     appended: Vec<(GroupId, Done)>,
 }
 
-impl Work {
+impl WriteBuffer {
     /// Takes the callbacks out, in the order they are to be called.
     pub(crate) fn take_callbacks(&mut self) -> impl Iterator<Item = Done> {
         std::mem::take(&mut self.callbacks)
@@ -103,7 +103,7 @@ impl Work {
     }
 
     /// Shrinks the buffers that have much more capacity than `needed`. They must be empty.
-    pub(crate) fn shrink(&mut self, needed: Capacity) {
+    pub(crate) fn shrink(&mut self, needed: BufferCapacity) {
         assert!(self.records.is_empty(), "nothing that is queued gets lost");
         if self.buffer.capacity() / SHRINK_FACTOR > needed.bytes {
             self.buffer = Vec::with_capacity(needed.bytes);
@@ -129,16 +129,16 @@ pub(crate) struct NewRecord {
 /// and the number of other records is bounded by the number of groups.
 #[derive(Default)]
 pub(crate) struct Queue {
-    work: Work,
+    work: WriteBuffer,
     /// Sequence number of the next record.
     pub(crate) next_sequence: u64,
     /// Whether a caller waits for the queued records.
     pub(crate) urgent: bool,
-    /// Whether the wake-up of the writer is held back, because all these callers are about to
-    /// append more.
-    is_held: bool,
+    /// Whether the wake-up of the writer is deferred, because all these callers are about to append
+    /// more.
+    is_wake_deferred: bool,
     /// The capacity that was needed since [`Queue::shrink`] was last called.
-    needed: Capacity,
+    needed: BufferCapacity,
 }
 
 impl Queue {
@@ -149,23 +149,23 @@ impl Queue {
 
     /// Notes that a caller waits for the queued records.
     pub(crate) fn set_urgent(&mut self) {
-        (self.urgent, self.is_held) = (true, false);
+        (self.urgent, self.is_wake_deferred) = (true, false);
     }
 
     /// Like [`Queue::set_urgent`], but the writer is not woken before [`Queue::release`].
-    pub(crate) fn set_urgent_held(&mut self) {
-        self.is_held |= !self.urgent;
+    pub(crate) fn set_urgent_deferred(&mut self) {
+        self.is_wake_deferred |= !self.urgent;
         self.urgent = true;
     }
 
-    /// Lets the records that [`Queue::set_urgent_held`] has held back wake the writer.
+    /// Lets the records that [`Queue::set_urgent_deferred`] has deferred wake the writer.
     pub(crate) fn release(&mut self) {
-        self.is_held = false;
+        self.is_wake_deferred = false;
     }
 
     /// Whether a writer that sleeps has to be woken for the queued records.
     pub(crate) fn wants_writer(&self) -> bool {
-        self.urgent && !self.is_held
+        self.urgent && !self.is_wake_deferred
     }
 
     /// Queues a record and returns its sequence number. `previous` is the number of the group's
@@ -195,7 +195,7 @@ impl Queue {
         work.buffer.resize(start + inline, 0);
         work.bytes += bytes as u64;
         work.largest = work.largest.max(bytes as u64);
-        work.records.push(Queued {
+        work.records.push(QueuedRecord {
             group: draft.group,
             kind: draft.kind,
             sequence,
@@ -244,17 +244,17 @@ impl Queue {
     }
 
     /// Returns everything queued and leaves `empty` in its place.
-    pub(crate) fn take(&mut self, empty: Work) -> Work {
+    pub(crate) fn take(&mut self, empty: WriteBuffer) -> WriteBuffer {
         let has_callbacks = !empty.callbacks.is_empty() || !empty.appended.is_empty();
         assert!(empty.records.is_empty() && !has_callbacks, "no record is queued twice");
-        (self.urgent, self.is_held) = (false, false);
+        (self.urgent, self.is_wake_deferred) = (false, false);
         self.needed.bytes = self.needed.bytes.max(self.work.buffer.len());
         self.needed.records = self.needed.records.max(self.work.records.len());
         std::mem::replace(&mut self.work, empty)
     }
 
     /// Releases capacity that no batch has needed since the last call; returns what was needed.
-    pub(crate) fn shrink(&mut self) -> Capacity {
+    pub(crate) fn shrink(&mut self) -> BufferCapacity {
         let needed = std::mem::take(&mut self.needed);
         if self.is_empty() {
             self.work.shrink(needed);
@@ -277,7 +277,7 @@ mod tests {
                 NewRecord { kind: RecordKind::Entry, group, position, payload, moves: None };
             queue.push(draft, &mut 0);
         }
-        let mut work = queue.take(Work::default());
+        let mut work = queue.take(WriteBuffer::default());
         work.clear();
         queue.take(work);
         queue.shrink();

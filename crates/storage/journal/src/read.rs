@@ -11,11 +11,11 @@ use std::ops::Range;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use crate::error::{At, Error, Result};
+use crate::error::{Error, IoContext, Result};
 use crate::group::{Entry, Group, GroupId, LogPosition};
-use crate::ledger::RecordAddress;
 use crate::record::{RECORD_HEADER_BYTES, RecordKind, parse};
 use crate::segment::ReadGuard;
+use crate::segment_table::RecordAddress;
 use crate::state::JournalState;
 
 /// Records with at most this gap between them are read together.
@@ -25,7 +25,7 @@ const READ_BYTES_MAX: u64 = 1024 * 1024;
 
 /// A record in a file.
 #[derive(Debug)]
-pub(crate) struct Stored {
+pub(crate) struct StoredRecord {
     pub(crate) kind: RecordKind,
     pub(crate) position: LogPosition,
     pub(crate) address: RecordAddress,
@@ -34,10 +34,10 @@ pub(crate) struct Stored {
 
 /// The file reads and cached entries that serve one read request.
 #[derive(Debug)]
-pub(crate) struct Plan {
+pub(crate) struct ReadPlan {
     /// The replica whose log is read.
     group: GroupId,
-    stored: Vec<Stored>,
+    stored: Vec<StoredRecord>,
     cached: SmallVec<[Entry; 1]>,
     /// Keep the segments, by number, from being reused during the read.
     guards: BTreeMap<u32, ReadGuard>,
@@ -49,10 +49,10 @@ pub(crate) fn plan(
     group: GroupId,
     range: Range<u64>,
     bytes_max: u64,
-) -> Result<Plan> {
+) -> Result<ReadPlan> {
     let log = state.readable(group)?;
     let mut plan =
-        Plan { group, stored: Vec::new(), cached: SmallVec::new(), guards: BTreeMap::new() };
+        ReadPlan { group, stored: Vec::new(), cached: SmallVec::new(), guards: BTreeMap::new() };
     let end = log.last_index().map_or(0, |last| last + 1).min(range.end);
     if range.start < log.first() && range.start < range.end {
         return Err(Error::Purged { group, first: log.first() });
@@ -69,9 +69,9 @@ pub(crate) fn plan(
     Ok(plan)
 }
 
-impl Plan {
+impl ReadPlan {
     /// Adds the entry at `index`. Its *slot* in the log's index has its segment and offset, and the
-    /// *ledger* lists the segments in use.
+    /// segment table lists the segments in use.
     fn add(&mut self, state: &JournalState, log: &Group, index: u64) {
         let (Some(position), Some(slot)) = (log.position(index), log.slot(index)) else { return };
         if let Some(payload) = log.cached(index) {
@@ -81,8 +81,8 @@ impl Plan {
         assert!(slot.address.is_written(), "what is not cached was written");
         let bytes = log.record_bytes_of(index).unwrap_or(0);
         let kind = RecordKind::Entry;
-        self.stored.push(Stored { kind, position, address: slot.address, bytes });
-        if let Some(entry) = state.ledger.segments.get(&slot.address.segment) {
+        self.stored.push(StoredRecord { kind, position, address: slot.address, bytes });
+        if let Some(entry) = state.segment_table.segments.get(&slot.address.segment) {
             self.guards
                 .entry(slot.address.segment)
                 .or_insert_with(|| ReadGuard::begin(&entry.segment));
@@ -112,11 +112,11 @@ impl Plan {
 }
 
 /// Number of records at the start of `stored` that one read can cover.
-pub(crate) fn run_length(stored: &[Stored]) -> usize {
+pub(crate) fn run_length(stored: &[StoredRecord]) -> usize {
     let Some(first) = stored.first() else { return 0 };
     let start = u64::from(first.address.offset);
     let mut end = start + first.bytes;
-    let joins = |next: &&Stored| {
+    let joins = |next: &&StoredRecord| {
         let offset = u64::from(next.address.offset);
         let near = offset >= end && offset - end <= GAP_BYTES_MAX;
         let joins = next.address.segment == first.address.segment
@@ -130,14 +130,18 @@ pub(crate) fn run_length(stored: &[Stored]) -> usize {
 
 /// Reads neighbouring records with one system call and returns their payloads. Corruption makes the
 /// group (the replica's log) permanently unusable, so a second read has to confirm it.
-pub(crate) fn read_run(guard: &ReadGuard, group: GroupId, run: &[Stored]) -> Result<Vec<Bytes>> {
+pub(crate) fn read_run(
+    guard: &ReadGuard,
+    group: GroupId,
+    run: &[StoredRecord],
+) -> Result<Vec<Bytes>> {
     match read_once(guard, group, run) {
         Err(error) if error.is_corruption() => read_once(guard, group, run),
         read => read,
     }
 }
 
-fn read_once(guard: &ReadGuard, group: GroupId, run: &[Stored]) -> Result<Vec<Bytes>> {
+fn read_once(guard: &ReadGuard, group: GroupId, run: &[StoredRecord]) -> Result<Vec<Bytes>> {
     let segment = guard.segment();
     let (Some(first), Some(last)) = (run.first(), run.last()) else { return Ok(Vec::new()) };
     let start = u64::from(first.address.offset);
@@ -170,7 +174,7 @@ fn read_once(guard: &ReadGuard, group: GroupId, run: &[Stored]) -> Result<Vec<By
         .collect()
 }
 
-fn read_one_by_one(guard: &ReadGuard, group: GroupId, run: &[Stored]) -> Result<Vec<Bytes>> {
+fn read_one_by_one(guard: &ReadGuard, group: GroupId, run: &[StoredRecord]) -> Result<Vec<Bytes>> {
     let mut payloads = Vec::with_capacity(run.len());
     for stored in run {
         payloads.extend(read_once(guard, group, std::slice::from_ref(stored))?);

@@ -24,21 +24,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_env::{Clock, Disk, Entropy, OpenMode, create_durably};
 
-use crate::batch::Tail;
-use crate::error::{At, Error, Result};
+use crate::batch::GroupTail;
+use crate::error::{Error, IoContext, Result};
 use crate::eviction::Sweep;
 use crate::group::{Group, GroupId, LogPosition};
 use crate::journal::Journal;
-use crate::ledger::Ledger;
 use crate::options::{JournalOptions, SEGMENT_BYTES_MIN};
-use crate::pauses::Pauses;
-use crate::queue::Work;
+use crate::pauses::MarkScheduler;
+use crate::queue::WriteBuffer;
 use crate::replay::Replay;
 use crate::segment::{FileName, SEGMENT_HEADER_BYTES, Segment, SegmentHeader, seed};
-use crate::sizing::Sizing;
+use crate::segment_table::SegmentTable;
+use crate::sizing::SegmentSizer;
 use crate::space::{Spares, create_first};
 use crate::state::JournalState;
-use crate::walk::{End, OpenSegment, Scanner};
+use crate::walk::{LogEnd, OpenSegment, Scanner};
 use crate::witness::{Witness, WitnessState};
 use crate::writer::Writer;
 
@@ -281,15 +281,15 @@ impl Writer {
         (disk, clock, witness): (Arc<dyn Disk>, Arc<dyn Clock>, Witness),
         options: JournalOptions,
         used: &[OpenSegment],
-        end: &End,
+        end: &LogEnd,
     ) -> Self {
         let current = used.last().expect("there is a segment, and the log ends in one");
-        let mut ledger = Ledger::default();
+        let mut segment_table = SegmentTable::default();
         for open in used {
-            ledger.open(Arc::clone(&open.segment));
+            segment_table.open(Arc::clone(&open.segment));
         }
-        let state = JournalState::new(options.clone(), ledger, end.sequence);
-        let sizing = Sizing::new(clock.monotonic());
+        let state = JournalState::new(options.clone(), segment_table, end.sequence);
+        let sizing = SegmentSizer::new(clock.monotonic());
         Self {
             journal: Arc::new(Journal::new(state)),
             disk,
@@ -300,9 +300,9 @@ impl Writer {
             run: 0,
             current: Arc::clone(&current.segment),
             offset: end.offset,
-            covered: end.offset,
+            written_up_to: end.offset,
             number: end.number,
-            link: end.link.unwrap_or(0),
+            previous_checksum: end.previous_checksum.unwrap_or(0),
             claim: end.number,
             sequence: end.sequence,
             oldest: used.first().map_or(0, |open| open.segment.sequence),
@@ -314,9 +314,9 @@ impl Writer {
             sizing,
             unmarked: false,
             last_sync: Duration::ZERO,
-            pauses: Pauses::default(),
+            mark_scheduler: MarkScheduler::default(),
             written: None,
-            idle: Work::default(),
+            spare_buffer: WriteBuffer::default(),
             sweep: Sweep::default(),
         }
     }
@@ -324,10 +324,10 @@ impl Writer {
     /// Takes over the replayed groups, and reports them.
     fn take_groups(&mut self, replay: Replay, recovery: &mut Recovery) {
         let mut state = self.journal.lock();
-        state.groups = replay.finish(&mut state.ledger);
+        state.groups = replay.finish(&mut state.segment_table);
         describe(&state.groups, recovery);
         let tails = state.groups.iter().map(|(id, group)| {
-            (*id, Tail { group: *id, last: group.last_sequence, retired: group.retired })
+            (*id, GroupTail { group: *id, last: group.last_sequence, retired: group.retired })
         });
         self.tails = tails.collect();
     }
@@ -399,7 +399,7 @@ impl Writer {
     fn sync_recovered_state(&mut self) -> Result<()> {
         // The reserve must hold the live records of any segment in use.
         let short_bytes = self.options.short_bytes();
-        self.sizing.is_long |= self.journal.lock().ledger.has_longer_than(short_bytes);
+        self.sizing.is_long |= self.journal.lock().segment_table.has_longer_than(short_bytes);
         while self.keep_spares()? {}
         self.current.file.allocate(self.current.bytes).at("allocate", &self.current.path)?;
         if self.offset == SEGMENT_HEADER_BYTES {

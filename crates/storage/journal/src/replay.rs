@@ -17,11 +17,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::batch::Tail;
-use crate::entries::Entries;
+use crate::batch::GroupTail;
+use crate::entries::ReplayedEntries;
 use crate::group::{Group, GroupId, LogPosition, RecordRef};
-use crate::ledger::{Ledger, RecordAddress};
 use crate::record::{RecordKind, RecordView};
+use crate::segment_table::{RecordAddress, SegmentTable};
 
 #[derive(Debug, Default)]
 struct ReplayedGroup {
@@ -34,7 +34,7 @@ struct ReplayedGroup {
     suspect: bool,
     retired: bool,
     /// Whether the group existed before the first replayed record.
-    is_older: bool,
+    predates_replay: bool,
     /// The caller's metadata, given at the group's creation.
     descriptor: Bytes,
     vote: Option<Bytes>,
@@ -42,7 +42,7 @@ struct ReplayedGroup {
     purged: Option<LogPosition>,
     /// The newest record of each kind other than entries.
     state_records: BTreeMap<RecordKind, RecordRef>,
-    entries: Entries,
+    entries: ReplayedEntries,
 }
 
 /// All groups, as far as records were replayed.
@@ -68,7 +68,7 @@ impl Replay {
         let before_origin = header.previous < self.origin;
         let group = self.groups.entry(header.group).or_insert_with(|| ReplayedGroup {
             last: if before_origin { header.previous } else { 0 },
-            is_older: before_origin && header.previous > 0,
+            predates_replay: before_origin && header.previous > 0,
             ..ReplayedGroup::default()
         });
         if group.last == header.previous {
@@ -86,7 +86,7 @@ impl Replay {
     }
 
     /// Notes that durable records were lost here: every group may have lost one.
-    pub(crate) fn lose(&mut self) {
+    pub(crate) fn note_lost_records(&mut self) {
         for group in self.groups.values_mut() {
             group.suspect = true;
         }
@@ -94,21 +94,21 @@ impl Replay {
 
     /// Notes that the replay did not begin at the start of the log: every group that existed before
     /// may have lost a record.
-    pub(crate) fn lose_beginning(&mut self) {
-        for group in self.groups.values_mut().filter(|group| group.is_older) {
+    pub(crate) fn note_lost_beginning(&mut self) {
+        for group in self.groups.values_mut().filter(|group| group.predates_replay) {
             group.retired = true;
         }
     }
 
     /// Compares the groups with the list in a mark.
-    pub(crate) fn check(&mut self, tails: &[Tail]) {
+    pub(crate) fn check(&mut self, tails: &[GroupTail]) {
         for tail in tails {
             let known = self.groups.contains_key(&tail.group);
             let group = self.groups.entry(tail.group).or_default();
             // A group that is still unknown is intact if its last record precedes the replay. Its
             // needed records were then moved, and are yet to be replayed.
             let same = if known { group.last == tail.last } else { tail.last < self.origin };
-            group.is_older |= !known;
+            group.predates_replay |= !known;
             group.retired |= tail.retired || !same;
             group.suspect &= !same;
             group.last = tail.last;
@@ -122,13 +122,13 @@ impl Replay {
         }
     }
 
-    /// Returns all groups, each intact or retired, and adds the bytes of their records to `ledger`,
-    /// which counts them for each segment (file).
-    pub(crate) fn finish(self, ledger: &mut Ledger) -> BTreeMap<GroupId, Group> {
+    /// Returns all groups, each intact or retired, and adds the bytes of their records to
+    /// `segment_table`.
+    pub(crate) fn finish(self, segment_table: &mut SegmentTable) -> BTreeMap<GroupId, Group> {
         let groups = self.groups.into_iter();
-        let groups = groups.map(|(id, group)| (id, group.into_group(ledger))).collect();
+        let groups = groups.map(|(id, group)| (id, group.into_group(segment_table))).collect();
         for (segment, bytes) in self.totals {
-            ledger.set_total(segment, bytes);
+            segment_table.set_total(segment, bytes);
         }
         groups
     }
@@ -169,7 +169,7 @@ impl ReplayedGroup {
         self.state_records.insert(header.kind, location);
     }
 
-    fn into_group(self, ledger: &mut Ledger) -> Group {
+    fn into_group(self, segment_table: &mut SegmentTable) -> Group {
         let retired = self.retired
             || self.suspect
             || !self.created
@@ -184,9 +184,9 @@ impl ReplayedGroup {
         group.committed = self.committed;
         group.purged = self.purged;
         for (kind, location) in self.state_records {
-            group.restore(kind, location, ledger);
+            group.restore(kind, location, segment_table);
         }
-        group.restore_entries(self.entries.into_iter(), ledger);
+        group.restore_entries(self.entries.into_iter(), segment_table);
         group
     }
 }

@@ -20,7 +20,7 @@ const AHEAD_BYTES: u64 = 2 * WINDOW_BYTES;
 
 /// A part of a segment in memory.
 #[derive(Debug, Default)]
-pub(crate) struct Window {
+pub(crate) struct ReadBuffer {
     segment: u32,
     start: u64,
     buffer: Vec<u8>,
@@ -28,7 +28,7 @@ pub(crate) struct Window {
     pub(crate) scanned_bytes: u64,
 }
 
-impl Window {
+impl ReadBuffer {
     /// Returns `length` bytes at `offset`.
     pub(crate) fn bytes(&mut self, segment: &Segment, offset: u64, length: u64) -> &[u8] {
         let is_buffered = self.segment == segment.sequence
@@ -45,7 +45,7 @@ impl Window {
     fn load(&mut self, segment: &Segment, offset: u64, length: u64) {
         let wanted = length.max(WINDOW_BYTES).min(segment.bytes.saturating_sub(offset).max(length));
         let ahead = offset + wanted;
-        segment.file.will_read(ahead, AHEAD_BYTES.min(segment.bytes.saturating_sub(ahead)));
+        segment.file.read_ahead(ahead, AHEAD_BYTES.min(segment.bytes.saturating_sub(ahead)));
         self.buffer.resize(usize::try_from(wanted).expect("a segment fits in memory"), 0);
         let mut done = 0;
         while let Some(rest) = self.buffer.get_mut(done..).filter(|rest| !rest.is_empty()) {

@@ -16,21 +16,21 @@
 
 use std::time::Duration;
 
-use crate::error::{At, Result};
+use crate::error::{IoContext, Result};
 use crate::options::{JournalOptions, SPARES};
 use crate::writer::Writer;
 
 /// Segments become long if the log fills a short one in less time than this.
-const FAST: Duration = Duration::from_secs(1);
+const FAST_FILL_TIME: Duration = Duration::from_secs(1);
 /// Segments are long while this many are in use, which bounds the number of open files.
 const SEGMENTS_MANY: usize = 8;
 /// A journal is quiet if it does not fill a short segment in this time. Compared with this period,
 /// preparing long files again costs little.
-const QUIET: Duration = Duration::from_secs(300);
+const QUIET_PERIOD: Duration = Duration::from_secs(300);
 
 /// The observations that decide the size of the next segment.
 #[derive(Debug, Default)]
-pub(crate) struct Sizing {
+pub(crate) struct SegmentSizer {
     /// Whether new files are long.
     pub(crate) is_long: bool,
     /// Whether the last period ended without filling a segment, or the node has lacked disk space
@@ -41,7 +41,7 @@ pub(crate) struct Sizing {
     written_bytes: u64,
 }
 
-impl Sizing {
+impl SegmentSizer {
     /// Creates the state of a journal that is opened at `now`.
     pub(crate) fn new(now: Duration) -> Self {
         Self { began: now, ..Self::default() }
@@ -57,34 +57,33 @@ impl Sizing {
         self.written_bytes += bytes;
     }
 
-    /// Ends the period if it has filled a short segment or has lasted for [`QUIET`]. `used` is the
-    /// number of segments in use.
+    /// Ends the period if it has filled a short segment or has lasted for [`QUIET_PERIOD`]. `used`
+    /// is the number of segments in use.
     fn observe(&mut self, now: Duration, short_bytes: u64, used: usize) {
         let elapsed = now.saturating_sub(self.began);
         let is_filled = self.written_bytes >= short_bytes;
-        if !is_filled && elapsed < QUIET {
+        if !is_filled && elapsed < QUIET_PERIOD {
             return;
         }
-        let is_fast = is_filled && elapsed < FAST;
+        let is_fast = is_filled && elapsed < FAST_FILL_TIME;
         self.is_long = used >= SEGMENTS_MANY || is_fast || self.is_long && is_filled;
         self.is_quiet = !is_filled;
         (self.began, self.written_bytes) = (now, 0);
     }
 }
 
-// The `Writer` appends the queued records to its `current` segment. The `ledger` lists all segments
-// in use.
+// The `Writer` appends the queued records to its `current` segment.
 impl Writer {
     /// Adapts the size of new files to the load, and takes one step to shrink a quiet journal.
     /// Returns whether it took one.
-    pub(crate) fn follow_load(&mut self) -> Result<bool> {
+    pub(crate) fn adapt_segment_size(&mut self) -> Result<bool> {
         if !self.options.has_two_sizes() {
             return Ok(false);
         }
         let short_bytes = self.options.short_bytes();
         let now = self.clock.monotonic();
         let state = self.journal.lock();
-        self.sizing.observe(now, short_bytes, state.ledger.segments.len());
+        self.sizing.observe(now, short_bytes, state.segment_table.segments.len());
         if state.is_space_wanted {
             (self.sizing.is_long, self.sizing.is_quiet) = (false, true);
         }
@@ -92,7 +91,7 @@ impl Writer {
         if !self.is_shrinking() || state.disk_full || state.queue.urgent {
             return Ok(false);
         }
-        let is_long_used = state.ledger.has_longer_than(short_bytes);
+        let is_long_used = state.segment_table.has_longer_than(short_bytes);
         drop(state);
         let long = self.spares.longer_than(short_bytes);
         // One long spare has to stay, as the reserve, while a long segment is in use.

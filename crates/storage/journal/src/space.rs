@@ -31,14 +31,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_env::{Disk, File, OpenMode, lacks_room};
 
-use crate::error::{At, Error, Result};
+use crate::error::{Error, IoContext, Result};
 use crate::group::{GroupId, LogPosition, STATE_RECORD_KINDS};
 use crate::options::{
     FILL_BYTES_PER_STEP, REWRITE_BYTES_PER_STEP, REWRITE_FACTOR_MAX, SPACE_RETRY, SPARES,
     segment_capacity,
 };
 use crate::queue::NewRecord;
-use crate::read::{Stored, read_run, run_length};
+use crate::read::{StoredRecord, read_run, run_length};
 use crate::record::RecordKind;
 use crate::segment::{FileName, ReadGuard, SEGMENT_HEADER_BYTES, Segment, SegmentHeader, seed};
 use crate::state::JournalState;
@@ -113,7 +113,7 @@ pub(crate) struct Spares {
 struct EntriesToMove {
     group: GroupId,
     /// Each with the sequence number under which the group's index has it.
-    entries: Vec<(Stored, u64)>,
+    entries: Vec<(StoredRecord, u64)>,
 }
 
 impl Spares {
@@ -216,9 +216,9 @@ impl Writer {
         };
         self.current = spare.into_use(self.disk.as_ref(), &self.directory, &header)?;
         self.offset = SEGMENT_HEADER_BYTES;
-        self.covered = SEGMENT_HEADER_BYTES;
+        self.written_up_to = SEGMENT_HEADER_BYTES;
         let mut state = self.journal.lock();
-        state.ledger.open(Arc::clone(&self.current));
+        state.segment_table.open(Arc::clone(&self.current));
         self.publish_free_space(&mut state);
         drop(state);
         self.write_opening_mark()
@@ -234,7 +234,7 @@ impl Writer {
     /// Does one round of housekeeping. Returns whether another one may find something to do.
     pub(crate) fn maintain(&mut self) -> Result<bool> {
         let mut busy = self.free_oldest()?;
-        busy |= self.follow_load()?;
+        busy |= self.adapt_segment_size()?;
         busy |= self.keep_spares()?;
         busy |= self.fill_spare()?;
         busy |= self.move_oldest()?;
@@ -250,7 +250,9 @@ impl Writer {
         }
         let mut state = self.journal.lock();
         let durable = state.durable;
-        let Some(segment) = state.ledger.take_below(self.oldest, durable) else { return Ok(false) };
+        let Some(segment) = state.segment_table.take_below(self.oldest, durable) else {
+            return Ok(false);
+        };
         let is_witnessed = segment.sequence < self.witness.last().oldest;
         assert!(is_witnessed, "a segment is freed after the witness records it as not needed");
         assert!(segment.sequence < self.current.sequence, "the current segment is never freed");
@@ -281,12 +283,12 @@ impl Writer {
         if self.can_record_retirements(&state) {
             return Ok(false);
         }
-        let needed = state.ledger.first_needed(state.durable).unwrap_or(self.oldest);
+        let needed = state.segment_table.first_needed(state.durable).unwrap_or(self.oldest);
         if needed > self.oldest {
             self.oldest = needed;
             self.oldest_since = self.number;
         }
-        let any = state.ledger.begins_below(self.oldest);
+        let any = state.segment_table.begins_below(self.oldest);
         let urgent = state.queue.urgent;
         drop(state);
         let is_recorded = self.claim > self.oldest_since;
@@ -424,7 +426,7 @@ impl Writer {
     /// Reads entries of one group and queues them again.
     fn move_entries(&mut self, guard: &ReadGuard, moving: EntriesToMove) -> Result<bool> {
         let group = moving.group;
-        let (stored, sequences): (Vec<Stored>, Vec<u64>) = moving.entries.into_iter().unzip();
+        let (stored, sequences): (Vec<StoredRecord>, Vec<u64>) = moving.entries.into_iter().unzip();
         let mut payloads = Vec::with_capacity(stored.len());
         let mut rest = stored.as_slice();
         while !rest.is_empty() {
@@ -471,20 +473,20 @@ impl Writer {
 ///   are not admitted then. The same holds on a full disk, which has no further segment to move
 ///   records into: half a segment of dead records is enough there.
 fn worth_moving(state: &JournalState, is_shrinking: bool) -> Option<ReadGuard> {
-    let oldest = state.ledger.oldest()?;
+    let oldest = state.segment_table.oldest()?;
     let (long_bytes, short_bytes) = (state.options.segment_bytes, state.options.short_bytes());
-    let used = state.ledger.bytes_capped(long_bytes);
+    let used = state.segment_table.bytes_capped(long_bytes);
     let limit = state.options.segments_max() as u64 * long_bytes;
     let short_capacity = segment_capacity(short_bytes, state.groups.len());
     let live = oldest.live_bytes;
     let total = oldest.total_bytes;
     // Records of the last two segments are likely to die soon, except in a quiet journal.
     let newest = if is_shrinking && oldest.segment.bytes > short_bytes { 1 } else { 2 };
-    let is_sparse = state.ledger.begins_sparse(SPARSE_DIVISOR, long_bytes, newest);
+    let is_sparse = state.segment_table.begins_sparse(SPARSE_DIVISOR, long_bytes, newest);
     let is_full = used + short_bytes > limit || state.disk_full && state.spares <= 1;
     let half_dead = (is_full || used * 8 > limit * 5) && live <= total / 2;
-    let dead = state.ledger.dead_bytes();
-    let pays = dead * REWRITE_FACTOR_MAX >= state.ledger.live_bytes() || is_full;
+    let dead = state.segment_table.dead_bytes();
+    let pays = dead * REWRITE_FACTOR_MAX >= state.segment_table.live_bytes() || is_full;
     let dead_min = if state.disk_full { short_capacity / 2 } else { short_capacity };
     let dead_behind = (is_full || used * 4 > limit * 3) && dead >= dead_min && pays;
     // This may exceed the limit: a full segment may not fit into the space left in others.
@@ -540,7 +542,7 @@ fn entries_in(state: &JournalState, segment: u32) -> Vec<EntriesToMove> {
             let kind = RecordKind::Entry;
             bytes += record;
             entries.push((
-                Stored { kind, position, address: slot.address, bytes: record },
+                StoredRecord { kind, position, address: slot.address, bytes: record },
                 slot.sequence,
             ));
         }

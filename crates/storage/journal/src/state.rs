@@ -23,15 +23,15 @@ use bytes::Bytes;
 use crate::batch::BATCH_OVERHEAD_MAX;
 use crate::error::{Error, Result};
 use crate::group::{Entry, Group, GroupId, LogPosition, RecordRef};
-use crate::ledger::{Ledger, RecordAddress};
 use crate::options::{CLIENT_USAGE_PERCENT_MAX, DESCRIPTOR_BYTES_MAX, JournalOptions};
 use crate::options::{TAIL_BYTES, VOTE_BYTES_MAX, segment_capacity};
-use crate::queue::{Done, NewRecord, Queue, Queued, Wake};
+use crate::queue::{Done, NewRecord, Queue, QueuedRecord, WakePolicy};
 use crate::record::{RecordKind, record_bytes};
+use crate::segment_table::{RecordAddress, SegmentTable};
 use crate::stats::Stats;
 
-/// Number of records after which the `allowance` for lagging followers is computed again.
-const ALLOWANCE_RECORDS: u64 = 1024;
+/// Number of records after which the `retention_allowance` for lagging followers is computed again.
+const ALLOWANCE_REFRESH_RECORDS: u64 = 1024;
 
 /// Maximum length of the eviction order, which has one item per append whose payloads are cached.
 const CACHE_ORDER_MAX: usize = 64 * 1024;
@@ -41,11 +41,11 @@ pub(crate) struct JournalState {
     pub(crate) options: JournalOptions,
     pub(crate) groups: BTreeMap<GroupId, Group>,
     /// The live bytes of each segment.
-    pub(crate) ledger: Ledger,
+    pub(crate) segment_table: SegmentTable,
     /// The records that wait for the writer.
     pub(crate) queue: Queue,
     /// Groups whose committed position waits to be queued.
-    pub(crate) committed_waits: BTreeSet<GroupId>,
+    pub(crate) committed_pending: BTreeSet<GroupId>,
     /// Records below this sequence number are durable.
     pub(crate) durable: u64,
     /// Bytes that the writer took and has not yet reported as written.
@@ -82,19 +82,23 @@ pub(crate) struct JournalState {
     pub(crate) cache_order: VecDeque<(GroupId, u64)>,
     /// The part of one group's log that is kept for lagging followers, bytes, and the sequence
     /// number at which it was computed.
-    allowance: (u64, u64),
+    retention_allowance: (u64, u64),
 }
 
 impl JournalState {
     /// Creates a state without groups.
-    pub(crate) fn new(options: JournalOptions, ledger: Ledger, next_sequence: u64) -> Self {
+    pub(crate) fn new(
+        options: JournalOptions,
+        segment_table: SegmentTable,
+        next_sequence: u64,
+    ) -> Self {
         Self {
-            allowance: (options.retention_group_bytes, 0),
+            retention_allowance: (options.retention_group_bytes, 0),
             options,
             groups: BTreeMap::new(),
-            ledger,
+            segment_table,
             queue: Queue::starting_at(next_sequence),
-            committed_waits: BTreeSet::new(),
+            committed_pending: BTreeSet::new(),
             durable: next_sequence,
             writing_bytes: 0,
             writing_largest: 0,
@@ -125,7 +129,9 @@ impl JournalState {
 
     /// Whether the writer has anything to write, urgent or not.
     pub(crate) fn has_work(&self) -> bool {
-        !self.queue.is_empty() || !self.committed_waits.is_empty() || !self.newly_retired.is_empty()
+        !self.queue.is_empty()
+            || !self.committed_pending.is_empty()
+            || !self.newly_retired.is_empty()
     }
 
     /// Returns a group that may be written to.
@@ -189,7 +195,7 @@ impl JournalState {
     /// Returns the bytes that further files may take within the limit. A longer segment of
     /// earlier options counts as a long one: without spares, the log could never leave it.
     pub(crate) fn bytes_left(&self) -> u64 {
-        let used = self.ledger.bytes_capped(self.options.segment_bytes);
+        let used = self.segment_table.bytes_capped(self.options.segment_bytes);
         self.options.limit_bytes.saturating_sub(used + self.spare_bytes())
     }
 
@@ -201,7 +207,7 @@ impl JournalState {
 
     /// Bytes of all segments in use, without the free part of the current one.
     pub(crate) fn usage(&self) -> u64 {
-        self.ledger.bytes().saturating_sub(self.current_free_bytes)
+        self.segment_table.bytes().saturating_sub(self.current_free_bytes)
     }
 
     /// Whether clients may write: below nine tenths of the limit with space for an eighth of a
@@ -250,7 +256,7 @@ impl JournalState {
         group: GroupId,
         entries: &[Entry],
         done: &mut Option<Done>,
-        wake: Wake,
+        wake: WakePolicy,
     ) -> Result<Option<Done>> {
         let next = Self::writable(&mut self.groups, &self.poisoned, group)?.next_index();
         let (bytes, largest) = self.check_entries(group, next, entries)?;
@@ -279,8 +285,8 @@ impl JournalState {
             self.compact_cache_order();
         }
         match wake {
-            Wake::Now => self.queue.set_urgent(),
-            Wake::AtRelease => self.queue.set_urgent_held(),
+            WakePolicy::Now => self.queue.set_urgent(),
+            WakePolicy::AtRelease => self.queue.set_urgent_deferred(),
         }
         Ok(done.take().and_then(|done| self.queue.appended(group, done)))
     }
@@ -336,7 +342,7 @@ impl JournalState {
         };
         self.queue.push(draft, &mut state.last_sequence);
         let sequence = self.queue.next_sequence;
-        self.cached_bytes -= state.truncate_from(index, &mut self.ledger, sequence);
+        self.cached_bytes -= state.truncate_from(index, &mut self.segment_table, sequence);
         self.queue.set_urgent();
         self.queue.done(done);
         Ok(())
@@ -346,18 +352,18 @@ impl JournalState {
     pub(crate) fn save_committed(&mut self, group: GroupId, position: LogPosition) -> Result<()> {
         let state = Self::writable(&mut self.groups, &self.poisoned, group)?;
         state.committed = Some(position);
-        state.committed_waits = true;
-        self.committed_waits.insert(group);
+        state.committed_pending = true;
+        self.committed_pending.insert(group);
         Ok(())
     }
 
     /// Queues the committed positions that wait.
     pub(crate) fn queue_committed(&mut self) {
         // One by one, so that the set keeps its memory.
-        while let Some(group) = self.committed_waits.pop_first() {
+        while let Some(group) = self.committed_pending.pop_first() {
             let position =
                 self.groups.get_mut(&group).filter(|state| !state.retired).and_then(|s| {
-                    s.committed_waits = false;
+                    s.committed_pending = false;
                     s.committed
                 });
             if let Some(position) = position {
@@ -375,7 +381,7 @@ impl JournalState {
         self.push_state_record(group, RecordKind::Purge, upto, Bytes::new());
         let sequence = self.queue.next_sequence;
         let state = Self::writable(&mut self.groups, &self.poisoned, group)?;
-        self.cached_bytes -= state.purge_to(upto, &mut self.ledger, sequence);
+        self.cached_bytes -= state.purge_to(upto, &mut self.segment_table, sequence);
         Ok(())
     }
 
@@ -420,8 +426,8 @@ impl JournalState {
         };
         self.queue.push(draft, &mut state.last_sequence);
         let sequence = self.queue.next_sequence;
-        self.cached_bytes -= state.release_all(&mut self.ledger, sequence);
-        self.committed_waits.remove(&group);
+        self.cached_bytes -= state.release_all(&mut self.segment_table, sequence);
+        self.committed_pending.remove(&group);
         self.queue.set_urgent();
         self.queue.done(done);
         Ok(())
@@ -440,7 +446,7 @@ impl JournalState {
         let draft = NewRecord { kind, group, position, payload, moves: None };
         let sequence = self.queue.push(draft, &mut state.last_sequence);
         let record = RecordRef { sequence, bytes, address: RecordAddress::default() };
-        state.set_state_record(kind, record, &mut self.ledger, sequence + 1);
+        state.set_state_record(kind, record, &mut self.segment_table, sequence + 1);
     }
 
     /// Queues a copy of a record of the oldest segment, if that record is still live.
@@ -465,29 +471,31 @@ impl JournalState {
         let sequence = self.queue.next_sequence;
         if let Some(state) = self.groups.get_mut(&group).filter(|state| !state.retired) {
             state.retired = true;
-            self.cached_bytes -= state.release_all(&mut self.ledger, sequence);
-            self.committed_waits.remove(&group);
+            self.cached_bytes -= state.release_all(&mut self.segment_table, sequence);
+            self.committed_pending.remove(&group);
             self.newly_retired.push(group);
         }
     }
 
     /// Indexes the addresses of written records, and evicts payloads beyond the bound of the cache.
-    pub(crate) fn index_written(&mut self, records: &[Queued]) {
+    pub(crate) fn index_written(&mut self, records: &[QueuedRecord]) {
         for record in records {
             let Some(state) = self.groups.get_mut(&record.group).filter(|state| !state.retired)
             else {
                 continue;
             };
             let sequences = (record.sequence, record.replaced);
-            let ledger = &mut self.ledger;
+            let segment_table = &mut self.segment_table;
             match record.kind {
                 RecordKind::Entry => {
-                    state.set_entry_address(record.index, sequences, record.address, ledger);
+                    state.set_entry_address(record.index, sequences, record.address, segment_table);
                 }
                 RecordKind::Truncate | RecordKind::Destroyed => {
-                    ledger.add_dead(record.address, record.bytes);
+                    segment_table.add_dead(record.address, record.bytes);
                 }
-                kind => state.set_state_record_address(kind, sequences, record.address, ledger),
+                kind => {
+                    state.set_state_record_address(kind, sequences, record.address, segment_table)
+                }
             }
         }
         self.evict();
@@ -535,26 +543,26 @@ impl JournalState {
     /// The part of one group's log that lagging followers may keep from being purged, bytes: the
     /// configured amount, or less if all groups together would exceed a quarter of the journal's
     /// limit. The largest logs are capped first.
-    pub(crate) fn allowance(&mut self) -> u64 {
-        let (value, computed_at) = self.allowance;
+    pub(crate) fn retention_allowance(&mut self) -> u64 {
+        let (value, computed_at) = self.retention_allowance;
         let now = self.queue.next_sequence;
-        if computed_at != 0 && now - computed_at < ALLOWANCE_RECORDS {
+        if computed_at != 0 && now - computed_at < ALLOWANCE_REFRESH_RECORDS {
             return value;
         }
         let mut sizes: Vec<u64> = self.groups.values().map(Group::entry_bytes).collect();
         sizes.sort_unstable();
         let value = share_evenly(&sizes, self.options.limit_bytes / 4)
             .min(self.options.retention_group_bytes);
-        self.allowance = (value, now);
+        self.retention_allowance = (value, now);
         value
     }
 
     /// Returns the counters with the current sizes.
     pub(crate) fn stats(&self) -> Stats {
         Stats {
-            segments_used: self.ledger.segments.len() as u64,
+            segments_used: self.segment_table.segments.len() as u64,
             segments_spare: self.spares as u64,
-            live_bytes: self.ledger.live_bytes(),
+            live_bytes: self.segment_table.live_bytes(),
             cached_bytes: self.cached_bytes,
             queued_bytes: self.queue.bytes() + self.writing_bytes,
             groups: self.groups.len() as u64,

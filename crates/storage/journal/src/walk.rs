@@ -1,22 +1,22 @@
 //! The scan of recovery: reads the batches of all segments (files) and finds the end of the log.
 //!
-//! Batches are numbered, and each carries a *claim*, which is a batch number: all batches below it
+//! Batches are numbered, and each carries `durable_below`, a batch number: all batches below it
 //! were durable when this one was written. Suppose that batch 41 is invalid. If a later batch has a
-//! claim above 41, batch 41 was corrupted after its sync, and the scan reports damage and
+//! `durable_below` above 41, batch 41 was corrupted after its sync, and the scan reports damage and
 //! continues. Otherwise it is a *torn tail*, a write that a crash interrupted, and the log ends
-//! before it. A *mark* is a batch without records that follows a burst of writes, so that its claim
-//! proves them durable. The *witness* is a file that records which segments must exist.
+//! before it. A *mark* is a batch without records that follows a burst of writes to prove them
+//! durable. The *witness* is a file that records which segments must exist.
 //!
 //! The log is the *journal*, the write-ahead log that all replicas of a node share. A *batch* is
-//! the records of one write. A claim *covers* the batches that it proves durable. A batch
-//! *continues* the previous one if it has the values in [`End`].
+//! the records of one write. A batch *covers* the batches that it proves durable. A batch
+//! *continues* the previous one if it has the values in [`LogEnd`].
 //!
 //! Owns: which batches belong to the log, the difference between a torn tail and corruption, the
 //! search for missing segments.
 //! Must never know: what records mean.
 //! Invariants:
 //! * A batch belongs to the log if it continues the previous one; any other batch only if a later
-//!   claim covers it.
+//!   batch covers it.
 //! * Nothing above a torn tail ever becomes a part of the log again.
 //! Source: the rules drawn in `batch.rs`.
 
@@ -24,12 +24,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::batch::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, parse_tails};
-use crate::ledger::RecordAddress;
 use crate::record::{RecordView, claimed_bytes, parse, parse_checked};
 use crate::recovery::Recovery;
 use crate::replay::Replay;
-use crate::scan::Window;
+use crate::scan::ReadBuffer;
 use crate::segment::{FileName, SEGMENT_HEADER_BYTES, Segment, SegmentHeader};
+use crate::segment_table::RecordAddress;
 use crate::witness::WitnessState;
 
 /// A file in use.
@@ -42,7 +42,7 @@ pub(crate) struct OpenSegment {
 
 /// The end of the log: the location of the next batch, and the values that it must continue.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct End {
+pub(crate) struct LogEnd {
     /// The index of the segment in the scanner's list.
     pub(crate) segment: usize,
     pub(crate) offset: u64,
@@ -51,7 +51,7 @@ pub(crate) struct End {
     /// The sequence number of the next record.
     pub(crate) sequence: u64,
     /// The checksum of the last batch, which the next one must contain.
-    pub(crate) link: Option<u64>,
+    pub(crate) previous_checksum: Option<u64>,
 }
 
 /// Walks from batch to batch.
@@ -61,12 +61,12 @@ pub(crate) struct Scanner<'a> {
     /// The oldest segment that is needed, according to the latest batch.
     oldest: Option<u32>,
     /// The read buffer.
-    pub(crate) window: Window,
+    pub(crate) window: ReadBuffer,
     /// The replicas' logs, as rebuilt so far.
     pub(crate) replay: Replay,
     /// The damage and the losses found so far.
     pub(crate) report: Recovery,
-    pub(crate) end: End,
+    pub(crate) end: LogEnd,
     /// Whether the first batch was found, or its number is known from a header.
     begun: bool,
     /// Whether the last batch was a mark, so that every batch is covered.
@@ -77,18 +77,18 @@ impl<'a> Scanner<'a> {
     /// Creates a scanner that begins at the oldest segment.
     pub(crate) fn new(segments: &'a [OpenSegment], witness: Option<WitnessState>) -> Self {
         let header = segments.first().and_then(|open| open.header);
-        let end = End {
+        let end = LogEnd {
             segment: 0,
             offset: SEGMENT_HEADER_BYTES,
             number: header.map_or(1, |header| header.first_number),
             sequence: header.map_or(1, |header| header.first_sequence),
-            link: None,
+            previous_checksum: None,
         };
         Self {
             segments,
             witness,
             oldest: witness.map(|witnessed| witnessed.oldest),
-            window: Window::default(),
+            window: ReadBuffer::default(),
             replay: Replay::starting_at(end.sequence),
             report: Recovery::default(),
             end,
@@ -111,7 +111,7 @@ impl<'a> Scanner<'a> {
         };
         if rest.into_iter().any(damaged) {
             self.note_damage(self.end);
-            self.lose_end();
+            self.note_lost_end();
         }
         self.detect_missing();
     }
@@ -123,27 +123,27 @@ impl<'a> Scanner<'a> {
         };
         if let Some(oldest) = self.oldest.filter(|oldest| *oldest < first.segment.sequence) {
             self.report.damage.push((sibling_path(&first.segment.path, oldest), 0));
-            self.replay.lose_beginning();
+            self.replay.note_lost_beginning();
         }
         let Some(witnessed) = self.witness else { return };
         if witnessed.newest > last.segment.sequence {
             self.report.damage.push((sibling_path(&last.segment.path, witnessed.newest), 0));
-            self.lose_end();
+            self.note_lost_end();
         } else if witnessed.records > self.end.sequence {
             self.note_damage(self.end);
-            self.lose_end();
+            self.note_lost_end();
         }
     }
 
     /// Records that durable records are missing at the end, so that any replica may have lost some.
-    fn lose_end(&mut self) {
+    fn note_lost_end(&mut self) {
         self.report.lost_end = true;
-        self.replay.lose();
+        self.replay.note_lost_records();
     }
 
     /// Returns the next batch of the log: the one that follows here or in the next segment, or,
     /// after damage, the first intact one.
-    fn locate(&mut self) -> Option<(End, BatchHeader, u64)> {
+    fn locate(&mut self) -> Option<(LogEnd, BatchHeader, u64)> {
         let mut first = None;
         let mut segment = self.end.segment;
         let mut offset = self.end.offset;
@@ -157,7 +157,7 @@ impl<'a> Scanner<'a> {
                 continue;
             };
             offset = at + header.batch_bytes();
-            let here = End { segment, offset: at, ..self.end };
+            let here = LogEnd { segment, offset: at, ..self.end };
             if self.follows(&header) {
                 return Some((here, header, checksum));
             }
@@ -190,17 +190,20 @@ impl<'a> Scanner<'a> {
     fn follows(&self, header: &BatchHeader) -> bool {
         self.begun
             && header.number == self.end.number
-            && self.end.link.is_none_or(|link| link == header.link)
+            && self
+                .end
+                .previous_checksum
+                .is_none_or(|previous_checksum| previous_checksum == header.previous_checksum)
     }
 
-    fn note_damage(&mut self, at: End) {
+    fn note_damage(&mut self, at: LogEnd) {
         if let Some(open) = self.segments.get(at.segment) {
             self.report.damage.push((open.segment.path.clone(), at.offset));
         }
     }
 
-    /// Whether a batch at or after `from` claims that batch `number` was durable.
-    fn is_claimed(&mut self, number: u64, from: End) -> bool {
+    /// Whether a batch at or after `from` states that batch `number` was durable.
+    fn is_proven_durable(&mut self, number: u64, from: LogEnd) -> bool {
         let mut segment = from.segment;
         let mut offset = from.offset;
         while let Some(open) = self.segments.get(segment) {
@@ -218,18 +221,18 @@ impl<'a> Scanner<'a> {
     }
 
     /// Replays a batch. Returns false if it is torn: the log ends before it.
-    fn replay_batch(&mut self, at: End, header: &BatchHeader, checksum: u64) -> bool {
+    fn replay_batch(&mut self, at: LogEnd, header: &BatchHeader, checksum: u64) -> bool {
         if !self.begun {
             self.begin(at, header);
         } else if header.first_sequence != self.end.sequence {
-            self.replay.lose();
+            self.replay.note_lost_records();
         }
-        let next = End {
+        let next = LogEnd {
             segment: at.segment,
             offset: at.offset + header.batch_bytes(),
             number: header.number + 1,
             sequence: header.end_sequence(),
-            link: Some(checksum),
+            previous_checksum: Some(checksum),
         };
         let is_intact = match header.kind {
             BatchKind::Filler => true,
@@ -237,7 +240,7 @@ impl<'a> Scanner<'a> {
             BatchKind::Records => self.replay_records(at, header, false),
         };
         if !is_intact {
-            if !self.is_claimed(header.number, next) {
+            if !self.is_proven_durable(header.number, next) {
                 holdfast_env::sometimes!(TORN_TAIL_RECOVERED);
                 self.report.torn_tail = true;
                 return false;
@@ -254,7 +257,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Begins with the first batch found, because the first segment has no header.
-    fn begin(&mut self, at: End, header: &BatchHeader) {
+    fn begin(&mut self, at: LogEnd, header: &BatchHeader) {
         self.begun = true;
         let opening =
             at.segment == 0 && at.offset == SEGMENT_HEADER_BYTES && header.kind == BatchKind::Mark;
@@ -262,7 +265,7 @@ impl<'a> Scanner<'a> {
         self.replay.origin = if opening { header.first_sequence } else { 0 };
     }
 
-    fn replay_mark(&mut self, at: End, header: &BatchHeader) -> bool {
+    fn replay_mark(&mut self, at: LogEnd, header: &BatchHeader) -> bool {
         let Some(OpenSegment { segment, .. }) = self.segments.get(at.segment) else {
             return false;
         };
@@ -276,7 +279,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Replays the records of a batch if all are intact or, with `damaged`, those that are.
-    fn replay_records(&mut self, at: End, header: &BatchHeader, damaged: bool) -> bool {
+    fn replay_records(&mut self, at: LogEnd, header: &BatchHeader, damaged: bool) -> bool {
         let Some(OpenSegment { segment, .. }) = self.segments.get(at.segment) else {
             return false;
         };
@@ -306,13 +309,13 @@ impl<'a> Scanner<'a> {
         let mut expected = 0;
         for (ordinal, offset, record) in &records {
             if *ordinal != expected && !accepts_torn {
-                self.replay.lose();
+                self.replay.note_lost_records();
             }
             expected = ordinal + 1;
             apply(&mut self.replay, *ordinal, *offset, record);
         }
         if expected != header.records && !accepts_torn {
-            self.replay.lose();
+            self.replay.note_lost_records();
         }
         is_intact || accepts_torn
     }

@@ -44,7 +44,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::batch::BLOCK_BYTES;
 use crate::bytes_at::{u32_at, u64_at};
-use crate::error::{At, Error, Result};
+use crate::error::{Error, IoContext, Result};
 
 /// Maximum age of the witness while writing never pauses.
 pub(crate) const WITNESS_PERIOD: Duration = Duration::from_secs(1);

@@ -6,11 +6,11 @@
 //!
 //! Terms:
 //! * A *segment* is one file of the journal. A full one is followed by a preallocated *spare*.
-//! * A *batch* is the records of one write. Batches are numbered, and each has a *claim*: the
-//!   number below which all batches were already synced. Recovery uses claims to tell a torn write
+//! * A *batch* is the records of one write. Batches are numbered, and each records `durable_below`:
+//!   the number below which all batches were already synced. Recovery uses it to tell a torn write
 //!   from the loss of acknowledged data.
-//! * A *mark* is a batch without records. It is written when writes pause, so that a claim covers
-//!   the last write too.
+//! * A *mark* is a batch without records. It is written when writes pause, to prove the last write
+//!   durable too.
 //! * The *witness* is a separate file that records which segments must exist.
 //!
 //! Owns: the current segment, batch numbers, marks.
@@ -32,20 +32,20 @@ use holdfast_env::{Clock, Disk};
 use smallvec::SmallVec;
 
 use crate::batch::{
-    BATCH_ALIGN, BATCH_HEADER_BYTES, BLOCK_BYTES, BatchHeader, BatchKind, Tail, batch_bytes,
+    BATCH_ALIGN, BATCH_HEADER_BYTES, BLOCK_BYTES, BatchHeader, BatchKind, GroupTail, batch_bytes,
     body_checksum, encode_tails,
 };
-use crate::error::{At, Error, Result};
+use crate::error::{Error, IoContext, Result};
 use crate::eviction::Sweep;
 use crate::group::GroupId;
 use crate::journal::Journal;
-use crate::ledger::RecordAddress;
 use crate::options::{JournalOptions, TAIL_BYTES};
-use crate::pauses::Pauses;
-use crate::queue::{Queued, Work};
+use crate::pauses::MarkScheduler;
+use crate::queue::{QueuedRecord, WriteBuffer};
 use crate::record::{RECORD_HEADER_BYTES, RecordKind, checksum, checksum_in_two};
 use crate::segment::Segment;
-use crate::sizing::Sizing;
+use crate::segment_table::RecordAddress;
+use crate::sizing::SegmentSizer;
 use crate::space::Spares;
 use crate::state::JournalState;
 use crate::witness::{WITNESS_PERIOD, Witness};
@@ -78,8 +78,8 @@ pub enum Step {
 }
 
 /// A round whose records are written, but not synced yet.
-pub(crate) struct Written {
-    work: Work,
+pub(crate) struct UnsyncedRound {
+    work: WriteBuffer,
     /// Whether it ends with a mark.
     mark: bool,
     began: Duration,
@@ -99,11 +99,11 @@ pub struct Writer {
     /// Offset of the next batch.
     pub(crate) offset: u64,
     /// Offset up to which the current segment was written since it came into use, padding included.
-    pub(crate) covered: u64,
+    pub(crate) written_up_to: u64,
     /// Number of the next batch.
     pub(crate) number: u64,
     /// Checksum of the last batch, which the next one repeats to prove that it follows it.
-    pub(crate) link: u64,
+    pub(crate) previous_checksum: u64,
     /// Batches below this number are durable.
     pub(crate) claim: u64,
     /// Sequence number of the next record to be written.
@@ -114,19 +114,19 @@ pub struct Writer {
     pub(crate) witness: Witness,
     pub(crate) witnessed_at: Duration,
     /// The last written record of every group (the log of one replica).
-    pub(crate) tails: BTreeMap<GroupId, Tail>,
+    pub(crate) tails: BTreeMap<GroupId, GroupTail>,
     pub(crate) spares: Spares,
     /// Chooses the size of new segments.
-    pub(crate) sizing: Sizing,
-    /// Whether there are acknowledged records that no later claim covers.
+    pub(crate) sizing: SegmentSizer,
+    /// Whether there are acknowledged records that no later batch proves durable.
     pub(crate) unmarked: bool,
     pub(crate) last_sync: Duration,
     /// Chooses the time of the next mark.
-    pub(crate) pauses: Pauses,
+    pub(crate) mark_scheduler: MarkScheduler,
     /// The round that [`Writer::half_step`] has begun.
-    pub(crate) written: Option<Written>,
+    pub(crate) written: Option<UnsyncedRound>,
     /// Buffers kept for reuse.
-    pub(crate) idle: Work,
+    pub(crate) spare_buffer: WriteBuffer,
     /// The periodic release of cached entries and buffers that are no longer used.
     pub(crate) sweep: Sweep,
 }
@@ -185,12 +185,12 @@ impl Writer {
         }
         // Time that a simulation lets pass before the next half step belongs to the sync.
         self.begin_sync();
-        self.written = Some(Written { work, mark, began: now });
+        self.written = Some(UnsyncedRound { work, mark, began: now });
         Ok(Step::Unsynced)
     }
 
     /// Syncs a round and calls its callbacks.
-    fn complete(&mut self, Written { work, mark, began }: Written) -> Result<Step> {
+    fn complete(&mut self, UnsyncedRound { work, mark, began }: UnsyncedRound) -> Result<Step> {
         if let Err(error) = self.sync_round() {
             return Err(self.fail(Some(work), error));
         }
@@ -206,7 +206,7 @@ impl Writer {
         self.maintain().map_err(|error| self.fail(None, error))?;
         if mark && self.is_awaited() {
             // By the time the next round takes that write, its time of arrival is unknown.
-            self.pauses.end_in_mark(began);
+            self.mark_scheduler.end_in_mark(began);
         }
         Ok(step)
     }
@@ -232,14 +232,14 @@ impl Writer {
     fn mark_due(&self, state: &mut JournalState) -> Option<Duration> {
         let needed = self.unmarked || state.has_work();
         state.wakes_soon = needed;
-        let due = self.last_sync + self.pauses.mark_delay(self.options.mark_delay);
+        let due = self.last_sync + self.mark_scheduler.mark_delay(self.options.mark_delay);
         needed.then(|| due.saturating_sub(self.clock.monotonic()))
     }
 
     /// Takes the queued records if they are urgent or a mark is due; returns also whether to write
     /// a mark. A mark that lists retired groups for the first time is never postponed.
-    fn take(&mut self, now: Duration) -> Result<Option<(Work, bool)>> {
-        let mark_delay = self.pauses.mark_delay(self.options.mark_delay);
+    fn take(&mut self, now: Duration) -> Result<Option<(WriteBuffer, bool)>> {
+        let mark_delay = self.mark_scheduler.mark_delay(self.options.mark_delay);
         let mut state = self.journal.lock();
         state.check()?;
         state.counters.note_probe(now);
@@ -249,16 +249,16 @@ impl Writer {
             return Ok(None);
         }
         if urgent {
-            self.pauses.end(now);
+            self.mark_scheduler.end(now);
         }
         state.queue_committed();
         let has_retirements = self.can_record_retirements(&state);
         for group in std::mem::take(&mut state.newly_retired) {
             // A group whose first record is among those taken now gets its entry here.
-            let fresh = Tail { group, last: 0, retired: true };
+            let fresh = GroupTail { group, last: 0, retired: true };
             self.tails.entry(group).or_insert(fresh).retired = true;
         }
-        let work = state.queue.take(std::mem::take(&mut self.idle));
+        let work = state.queue.take(std::mem::take(&mut self.spare_buffer));
         state.writing_bytes = work.bytes;
         state.writing_largest = work.largest;
         Ok(Some((work, !urgent || has_retirements)))
@@ -271,7 +271,7 @@ impl Writer {
         !state.newly_retired.is_empty() && (self.mark_fits() || self.spares.len() > 0)
     }
 
-    fn write(&mut self, work: &mut Work, mark: bool) -> Result<()> {
+    fn write(&mut self, work: &mut WriteBuffer, mark: bool) -> Result<()> {
         let mut from = 0;
         while from < work.records.len() {
             let free_bytes = self.current.bytes - self.offset;
@@ -285,9 +285,9 @@ impl Writer {
         }
         if mark {
             self.write_mark()?;
-        } else if self.pauses.is_mark_overdue(self.last_sync) && self.mark_fits() {
+        } else if self.mark_scheduler.is_mark_overdue(self.last_sync) && self.mark_fits() {
             self.write_mark()?;
-            self.pauses.note_mark();
+            self.mark_scheduler.note_mark();
         }
         // `defect!` is true only if a test enables the seeded bug; here, callbacks precede the
         // sync.
@@ -316,7 +316,7 @@ impl Writer {
     }
 
     /// Updates the index, then calls the callbacks.
-    fn finish(&mut self, mut work: Work, mark: bool) {
+    fn finish(&mut self, mut work: WriteBuffer, mark: bool) {
         // A seeded bug passes, so that it tests the check for lost writes and not these lines.
         let is_seeded = holdfast_env::defect!(ACKNOWLEDGE_BEFORE_FSYNC);
         assert!(
@@ -337,21 +337,21 @@ impl Writer {
         state.counters.records_written += work.records.len() as u64;
         drop(state);
         self.unmarked = !mark;
-        self.pauses.begin(self.last_sync, mark);
+        self.mark_scheduler.begin(self.last_sync, mark);
         for done in work.take_callbacks() {
             done(Ok(()));
         }
         self.journal.has_synced();
         work.clear();
-        self.idle = work;
+        self.spare_buffer = work;
     }
 
     /// Poisons the journal and calls all callbacks with an error.
-    fn fail(&mut self, work: Option<Work>, error: Error) -> Error {
+    fn fail(&mut self, work: Option<WriteBuffer>, error: Error) -> Error {
         let reason = error.to_string();
         let mut state = self.journal.lock();
         state.poisoned.get_or_insert_with(|| reason.clone());
-        let queued = state.queue.take(Work::default());
+        let queued = state.queue.take(WriteBuffer::default());
         drop(state);
         for mut work in work.into_iter().chain([queued]) {
             for done in work.take_callbacks() {
@@ -381,7 +381,11 @@ impl Writer {
     }
 
     /// Writes `range` of the records as one batch.
-    fn write_records(&mut self, work: &mut Work, range: std::ops::Range<usize>) -> Result<()> {
+    fn write_records(
+        &mut self,
+        work: &mut WriteBuffer,
+        range: std::ops::Range<usize>,
+    ) -> Result<()> {
         let mut at = self.offset + BATCH_HEADER_BYTES as u64;
         let body_start = at;
         let records = work.records.get_mut(range).unwrap_or_default();
@@ -401,12 +405,12 @@ impl Writer {
         self.write_batch(&header, &slices_of(&work.buffer, records))
     }
 
-    fn note_tail(&mut self, record: &Queued) {
+    fn note_tail(&mut self, record: &QueuedRecord) {
         if record.kind == RecordKind::Destroyed {
             self.tails.remove(&record.group);
             return;
         }
-        let fresh = Tail { group: record.group, last: 0, retired: false };
+        let fresh = GroupTail { group: record.group, last: 0, retired: false };
         self.tails.entry(record.group).or_insert(fresh).last = record.sequence;
     }
 
@@ -426,8 +430,8 @@ impl Writer {
         let body = encode_tails(self.tails.values().copied());
         let start = self.offset.next_multiple_of(BLOCK_BYTES);
         if start > self.offset {
-            // The zeros have to be written: remains of torn batches below a claim
-            // would mislead recovery.
+            // The zeros have to be written: remains of torn batches below `durable_below` would
+            // mislead recovery.
             let gap = start - self.offset - BATCH_HEADER_BYTES as u64;
             let zeros = vec![0; usize::try_from(gap).expect("less than a block")];
             let filler = self.header(BatchKind::Filler, gap);
@@ -458,7 +462,7 @@ impl Writer {
         BatchHeader {
             kind,
             run: self.run,
-            link: self.link,
+            previous_checksum: self.previous_checksum,
             number: self.number,
             claim: self.claim,
             first_sequence: self.sequence,
@@ -475,13 +479,13 @@ impl Writer {
         let end = self.offset + header.batch_bytes();
         assert!(end <= self.current.bytes, "a batch fits its segment");
         assert!(self.offset.is_multiple_of(BATCH_ALIGN), "a batch starts on a sector boundary");
-        let (head, link) = header.encode(self.current.seed_at(self.offset));
+        let (head, header_checksum) = header.encode(self.current.seed_at(self.offset));
         let mut slices = Slices::with_capacity(body.len() + 2);
         slices.push(IoSlice::new(&head));
         slices.extend(body.iter().copied());
         let bytes: u64 = slices.iter().map(|slice| slice.len() as u64).sum();
-        let padded = if end > self.covered { end.next_multiple_of(BLOCK_BYTES) } else { end };
-        self.covered = self.covered.max(padded);
+        let padded = if end > self.written_up_to { end.next_multiple_of(BLOCK_BYTES) } else { end };
+        self.written_up_to = self.written_up_to.max(padded);
         let padding = padded - self.offset - bytes;
         let padding = usize::try_from(padding).expect("less than two blocks");
         slices.push(IoSlice::new(PADDING.get(..padding).unwrap_or_default()));
@@ -491,7 +495,7 @@ impl Writer {
         self.sizing.note_written(header.batch_bytes());
         self.offset = end;
         self.number += 1;
-        self.link = link;
+        self.previous_checksum = header_checksum;
         self.sequence = header.end_sequence();
         let mut state = self.journal.lock();
         assert!(state.poisoned.is_none(), "nothing is written after the first failure");
@@ -502,9 +506,9 @@ impl Writer {
 }
 
 /// Number of `records` that fit in a batch of `free_bytes` bytes.
-fn count_fitting(records: &[Queued], free_bytes: u64) -> usize {
+fn count_fitting(records: &[QueuedRecord], free_bytes: u64) -> usize {
     let mut body = 0;
-    let fits = |record: &&Queued| {
+    let fits = |record: &&QueuedRecord| {
         body += record.bytes;
         batch_bytes(body) <= free_bytes
     };
@@ -512,7 +516,7 @@ fn count_fitting(records: &[Queued], free_bytes: u64) -> usize {
 }
 
 /// Fills in the checksum of a record; `seed` belongs to the offset at which it begins.
-fn seal(buffer: &mut [u8], record: &Queued, seed: u64) {
+fn seal(buffer: &mut [u8], record: &QueuedRecord, seed: u64) {
     let length = match record.external {
         Some(_) => RECORD_HEADER_BYTES,
         None => record.checked_bytes,
@@ -529,7 +533,7 @@ fn seal(buffer: &mut [u8], record: &Queued, seed: u64) {
 
 /// Returns the pieces of `records`, in order. Copied bytes are one piece up to the next payload
 /// that was not copied.
-fn slices_of<'a>(buffer: &'a [u8], records: &'a [Queued]) -> Slices<'a> {
+fn slices_of<'a>(buffer: &'a [u8], records: &'a [QueuedRecord]) -> Slices<'a> {
     let mut slices = Slices::new();
     let mut from = records.first().map_or(0, |record| record.start);
     let mut end = from;

@@ -38,11 +38,11 @@ pub(crate) struct SegmentUse {
 
 /// All segments in use.
 #[derive(Debug, Default)]
-pub(crate) struct Ledger {
+pub(crate) struct SegmentTable {
     pub(crate) segments: BTreeMap<u32, SegmentUse>,
 }
 
-impl Ledger {
+impl SegmentTable {
     /// Adds a segment that came into use.
     pub(crate) fn open(&mut self, segment: Arc<Segment>) {
         let entry = SegmentUse { segment, live_bytes: 0, total_bytes: 0, freed_at: 0 };
