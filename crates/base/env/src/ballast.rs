@@ -132,10 +132,10 @@ impl Reserve {
         length > 0 && file.set_len(length.saturating_sub(self.part())).is_ok()
     }
 
-    /// Adds a part to the ballast, unless it is complete or there is no `room` for a part.
-    fn restore(&self, room: u64) -> io::Result<()> {
+    /// Adds a part to the ballast, unless it is complete or a part is larger than `bytes_max`.
+    fn restore(&self, bytes_max: u64) -> io::Result<()> {
         let mut state = self.state.lock();
-        if state.cooldown > 0 || room < self.part() {
+        if state.cooldown > 0 || bytes_max < self.part() {
             state.cooldown = state.cooldown.saturating_sub(1);
             return Ok(());
         }
@@ -204,25 +204,26 @@ impl ProtectedFile {
     }
 }
 
+/// Reads and hints go straight to the file. Overwrites and syncs may use the ballast.
 impl File for ProtectedFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         self.file.read_at(buffer, offset)
     }
 
-    fn read_resident(&self, buffer: &mut [u8], offset: u64) -> bool {
-        self.file.read_resident(buffer, offset)
+    fn read_from_page_cache(&self, buffer: &mut [u8], offset: u64) -> bool {
+        self.file.read_from_page_cache(buffer, offset)
     }
 
-    fn will_read(&self, offset: u64, length: u64) {
-        self.file.will_read(offset, length);
+    fn read_ahead(&self, offset: u64, length: u64) {
+        self.file.read_ahead(offset, length);
     }
 
     fn evict(&self) {
         self.file.evict();
     }
 
-    fn write_out(&self, offset: u64, length: u64) {
-        self.file.write_out(offset, length);
+    fn start_writeback(&self, offset: u64, length: u64) {
+        self.file.start_writeback(offset, length);
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
@@ -320,8 +321,8 @@ impl Disk for Ballast {
         self.disk.space(path)
     }
 
-    fn keep_reserve(&self, room: u64) -> io::Result<()> {
-        self.reserve.restore(room)
+    fn keep_reserve(&self, bytes_max: u64) -> io::Result<()> {
+        self.reserve.restore(bytes_max)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {

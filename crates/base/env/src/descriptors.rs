@@ -1,17 +1,17 @@
 //! Retries the opening of files while the process is out of file descriptors.
 //!
 //! Such a process usually has a free descriptor again within moments. Most work fails meanwhile,
-//! and its caller retries. Work that must not fail runs in [`with_patience`], and blocks its thread
-//! instead.
+//! and its caller retries. Work that must not fail runs in [`with_descriptor_retries`], and blocks
+//! its thread instead.
 #![allow(clippy::disallowed_methods)]
 
 use std::cell::Cell;
 use std::io;
 use std::time::Duration;
 
-use crate::lacks_descriptor;
+use crate::is_out_of_descriptors;
 
-/// Maximum number of pauses within one [`with_patience`]; together they take a minute.
+/// Maximum number of pauses within one [`with_descriptor_retries`]; together they take a minute.
 const PAUSES_MAX: u32 = 6_000;
 /// Pause between two attempts to open a file.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -32,24 +32,24 @@ impl Drop for BudgetGuard {
     }
 }
 
-/// Runs `work`, whose calls of [`open_patiently`] wait for a file descriptor, together for a minute
-/// at most. Never use this on the thread of an async runtime: connections that hold descriptors
-/// could not close meanwhile.
+/// Runs `work`, whose calls of [`open_with_retries`] wait for a file descriptor, together for a
+/// minute at most. Never use this on the thread of an async runtime: connections that hold
+/// descriptors could not close meanwhile.
 pub fn with_patience<T>(work: impl FnOnce() -> T) -> T {
     let _guard = BudgetGuard { before: PAUSES_LEFT.replace(PAUSES_MAX) };
     work()
 }
 
 /// Returns the result of `open`. If there is no file descriptor for it, calls it again until there
-/// is one, but only within [`with_patience`].
+/// is one, but only within [`with_descriptor_retries`].
 ///
 /// # Errors
 /// Those of `open`.
-pub fn open_patiently<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+pub fn open_with_retries<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         let opened = open();
         let left = PAUSES_LEFT.get();
-        if left == 0 || !opened.as_ref().is_err_and(lacks_descriptor) {
+        if left == 0 || !opened.as_ref().is_err_and(is_out_of_descriptors) {
             return opened;
         }
         PAUSES_LEFT.set(left - 1);
@@ -67,7 +67,7 @@ mod tests {
     fn opened(answers: &[Result<u8, Errno>]) -> Result<u8, Option<i32>> {
         let mut answers = answers.iter();
         let open = || (*answers.next().unwrap()).map_err(io::Error::from);
-        open_patiently(open).map_err(|error| error.raw_os_error())
+        open_with_retries(open).map_err(|error| error.raw_os_error())
     }
 
     #[test]

@@ -79,13 +79,13 @@ pub trait File: Send + Sync + Debug {
     /// Fills `buffer` with the bytes at `offset` if all of them are in the page cache, and never
     /// waits for the device. Returns false otherwise, and after any error: an ordinary read then
     /// has to follow, and the content of `buffer` means nothing.
-    fn read_resident(&self, _buffer: &mut [u8], _offset: u64) -> bool {
+    fn read_from_page_cache(&self, _buffer: &mut [u8], _offset: u64) -> bool {
         false
     }
 
     /// Announces that `length` bytes at `offset` will be read soon, so that they can be fetched
     /// while the caller does something else. Only a hint, so it cannot fail.
-    fn will_read(&self, _offset: u64, _length: u64) {}
+    fn read_ahead(&self, _offset: u64, _length: u64) {}
 
     /// Drops the synced content from the page cache, so that the next read reaches the device. Only
     /// a hint, so it cannot fail.
@@ -93,7 +93,7 @@ pub trait File: Send + Sync + Debug {
 
     /// Makes the device begin to write the data there, so that a later sync finds little left to
     /// do. Only a hint: nothing is durable afterwards, and it cannot fail.
-    fn write_out(&self, _offset: u64, _length: u64) {}
+    fn start_writeback(&self, _offset: u64, _length: u64) {}
 
     /// Writes all of `bytes` at `offset`, growing the file if needed.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
@@ -173,8 +173,8 @@ pub trait Disk: Send + Sync + Debug {
     fn space(&self, path: &Path) -> io::Result<DiskSpace>;
 
     /// Puts some space in reserve for writes into space that files already have, if the file system
-    /// would refuse them when it is full; does nothing on others. Takes at most `room` bytes. Call
-    /// it periodically, with the free space that nothing else needs.
+    /// would refuse them when it is full; does nothing on others. Takes at most `bytes_max` bytes.
+    /// Call it periodically, with the free space that nothing else needs.
     fn keep_reserve(&self, _room: u64) -> io::Result<()> {
         Ok(())
     }
@@ -237,7 +237,7 @@ pub fn create_durably(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 
 /// Whether `error` means that the process, or the machine, has no file descriptor left: nothing was
 /// opened, and the error says nothing about the data on the disk.
-pub fn lacks_descriptor(error: &io::Error) -> bool {
+pub fn is_out_of_descriptors(error: &io::Error) -> bool {
     let code = error.raw_os_error().map(Errno::from_raw_os_error);
     matches!(code, Some(Errno::MFILE | Errno::NFILE))
 }
@@ -245,7 +245,7 @@ pub fn lacks_descriptor(error: &io::Error) -> bool {
 /// Whether `error` means that the file system is full, or that there is no file descriptor left:
 /// both are temporary, and neither says anything about the data on the disk.
 pub fn lacks_room(error: &io::Error) -> bool {
-    is_full(error) || lacks_descriptor(error)
+    is_full(error) || is_out_of_descriptors(error)
 }
 
 /// Whether `error` of [`Disk::hard_link`] means that the file cannot have another name there, while

@@ -52,10 +52,10 @@ mod write_out;
 pub use ballast::Ballast;
 pub use clock::Clock;
 #[cfg(all(feature = "server", target_os = "linux"))]
-pub use descriptors::{open_patiently, with_patience};
+pub use descriptors::{open_with_retries, with_patience};
 #[cfg(all(feature = "server", target_os = "linux"))]
 pub use disk::{
-    Disk, DiskSpace, File, FileLock, Inodes, OpenMode, create_durably, lacks_descriptor,
+    Disk, DiskSpace, File, FileLock, Inodes, OpenMode, create_durably, is_out_of_descriptors,
     lacks_room, refuses_links,
 };
 pub use entropy::Entropy;

@@ -22,16 +22,16 @@ thread_local! {
 
 /// Squeezes limits on its thread until it is dropped.
 #[derive(Debug)]
-pub struct Squeezing(());
+pub struct SqueezeGuard(());
 
 /// Squeezes limits on this thread, by `seed`; one at a time.
-pub fn begin(seed: u64) -> Squeezing {
+pub fn begin(seed: u64) -> SqueezeGuard {
     SEED.set(Some(seed));
     SQUEEZING.fetch_add(1, Ordering::Relaxed);
-    Squeezing(())
+    SqueezeGuard(())
 }
 
-impl Drop for Squeezing {
+impl Drop for SqueezeGuard {
     fn drop(&mut self) {
         SQUEEZING.fetch_sub(1, Ordering::Relaxed);
         SEED.set(None);

@@ -7,7 +7,7 @@
 use std::os::fd::{AsRawFd, BorrowedFd};
 
 /// Makes the device begin to write the data at `offset`; does not wait for it.
-pub(crate) fn write_out(file: BorrowedFd<'_>, offset: u64, length: u64) {
+pub(crate) fn start_writeback(file: BorrowedFd<'_>, offset: u64, length: u64) {
     // A length of 0 would mean the whole rest of the file.
     let (Ok(offset), Ok(length @ 1..)) = (i64::try_from(offset), i64::try_from(length)) else {
         return;

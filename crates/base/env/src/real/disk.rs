@@ -1,7 +1,8 @@
 //! The files of a Linux machine.
 //!
 //! This implements the traits `Disk` and `File`, which a simulation replaces. Within
-//! `with_patience`, `open_patiently` waits for a free file descriptor instead of failing.
+//! `with_descriptor_retries`, `open_with_retries` waits for a free file descriptor instead of
+//! failing.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::fs;
@@ -14,9 +15,9 @@ use std::sync::Arc;
 use rustix::fs::{Advice, FallocateFlags, FlockOperation, OFlags};
 use rustix::io::ReadWriteFlags;
 
-use crate::write_out::write_out;
+use crate::write_out::start_writeback;
 use crate::{Disk, DiskSpace, File, FileLock, Inodes, OpenMode};
-use crate::{open_patiently, with_patience};
+use crate::{open_with_retries, with_patience};
 
 /// Bytes that one write of [`File::fill`] has. The page cache keeps them in one folio, and ext4
 /// visits every block of a folio for each later write and sync there.
@@ -39,15 +40,15 @@ impl File for RealFile {
         self.0.read_at(buffer, offset)
     }
 
-    /// Reads only from the page cache, and returns whether all bytes were there.
-    fn read_resident(&self, buffer: &mut [u8], offset: u64) -> bool {
+    /// Returns whether all bytes were in the page cache; never waits for the device.
+    fn read_from_page_cache(&self, buffer: &mut [u8], offset: u64) -> bool {
         let length = buffer.len();
         // Some file systems refuse the flag, and some kernels return too few bytes with it.
         let buffers = &mut [IoSliceMut::new(buffer)];
         rustix::io::preadv2(&self.0, buffers, offset, ReadWriteFlags::NOWAIT) == Ok(length)
     }
 
-    fn will_read(&self, offset: u64, length: u64) {
+    fn read_ahead(&self, offset: u64, length: u64) {
         // A length of 0 would mean the whole rest of the file.
         if let Some(length) = std::num::NonZeroU64::new(length) {
             let _ = rustix::fs::fadvise(&self.0, offset, Some(length), Advice::WillNeed);
@@ -68,8 +69,8 @@ impl File for RealFile {
     }
 
     /// Starts writeback without waiting for it, so that a later sync has little left to do.
-    fn write_out(&self, offset: u64, length: u64) {
-        write_out(self.0.as_fd(), offset, length);
+    fn start_writeback(&self, offset: u64, length: u64) {
+        start_writeback(self.0.as_fd(), offset, length);
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
@@ -152,7 +153,7 @@ impl Disk for RealDisk {
         let file = options.open(path)?;
         if mode == OpenMode::Read {
             // An update of the access time may wait for the file system's journal, even in
-            // `read_resident`. Only the owner of a file may turn it off.
+            // `read_from_page_cache`. Only the owner of a file may turn it off.
             let _ = rustix::fs::fcntl_setfl(&file, OFlags::NOATIME);
         }
         Ok(Arc::new(RealFile(file)))
@@ -191,7 +192,7 @@ impl Disk for RealDisk {
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         // The caller has changed the directory and cannot go back.
-        with_patience(|| open_patiently(|| fs::File::open(path)))?.sync_all()
+        with_patience(|| open_with_retries(|| fs::File::open(path)))?.sync_all()
     }
 
     fn space(&self, path: &Path) -> io::Result<DiskSpace> {

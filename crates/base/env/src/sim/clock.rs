@@ -48,7 +48,7 @@ impl SimTime {
 
 /// The reading of a clock at its last change, and the settings with which it has run since.
 #[derive(Debug)]
-struct Reading {
+struct ClockState {
     /// True time of the last change.
     at: Duration,
     monotonic: Duration,
@@ -60,7 +60,7 @@ struct Reading {
     paused: bool,
 }
 
-impl Reading {
+impl ClockState {
     /// Returns the time that has passed on this clock since the last change.
     fn passed(&self, now: Duration) -> Duration {
         let elapsed = now.saturating_sub(self.at);
@@ -93,7 +93,7 @@ fn scaled(duration: Duration, permille: u32) -> Duration {
 #[derive(Debug)]
 pub struct SimClock {
     time: Arc<SimTime>,
-    reading: Mutex<Reading>,
+    reading: Mutex<ClockState>,
 }
 
 impl Default for SimClock {
@@ -107,7 +107,7 @@ impl SimClock {
     /// start of 2026.
     pub fn new(time: Arc<SimTime>) -> Self {
         let at = time.elapsed();
-        let reading = Reading {
+        let reading = ClockState {
             at,
             monotonic: Duration::ZERO,
             wall: WALL_START + at,
@@ -170,7 +170,7 @@ impl SimClock {
         self.reading.lock().paused = false;
     }
 
-    fn change(&self, change: impl FnOnce(&mut Reading)) {
+    fn change(&self, change: impl FnOnce(&mut ClockState)) {
         let mut reading = self.reading.lock();
         reading.catch_up(self.time.elapsed());
         change(&mut reading);

@@ -44,7 +44,7 @@ struct Version {
 
 /// One page: its content on the device, as readers see it, and its un-synced versions.
 #[derive(Clone, Debug, Default)]
-struct Slot {
+struct PageState {
     durable: Page,
     live: Page,
     versions: Vec<Version>,
@@ -60,7 +60,7 @@ struct Length {
 /// The content of a file.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Content {
-    slots: BTreeMap<u64, Slot>,
+    slots: BTreeMap<u64, PageState>,
     /// Pages with un-synced versions.
     dirty: BTreeSet<u64>,
     length: u64,
@@ -94,7 +94,7 @@ impl Content {
     /// Number of pages that hold anything but zeros.
     pub(super) fn filled_pages(&self) -> u64 {
         let is_filled =
-            |slot: &&Slot| slot.live.as_ref().is_some_and(|page| !is_zero(page.as_slice()));
+            |slot: &&PageState| slot.live.as_ref().is_some_and(|page| !is_zero(page.as_slice()));
         self.slots.values().filter(is_filled).count() as u64
     }
 
@@ -222,7 +222,10 @@ impl Content {
             let page = slot.surviving_page(keep_percent, block_bytes, truncations, random);
             let page = truncate_page(&page, *index, length);
             if page.is_some() {
-                slots.insert(*index, Slot { durable: page.clone(), live: page, ..Slot::default() });
+                slots.insert(
+                    *index,
+                    PageState { durable: page.clone(), live: page, ..PageState::default() },
+                );
             }
         }
         let bad = self.bad.clone();
@@ -261,7 +264,7 @@ impl Content {
     }
 }
 
-impl Slot {
+impl PageState {
     fn push(&mut self, version: Version) {
         self.live.clone_from(&version.page);
         if self.versions.len() >= VERSIONS_MAX {

@@ -112,36 +112,36 @@ pub(super) struct State {
     capacity_bytes: Option<u64>,
     /// See [`SimDisk::set_inodes`].
     inodes_max: Option<u64>,
-    /// Whether the file system copies on write; see [`SimDisk::copying`].
-    is_copying: bool,
+    /// Whether the file system copies on write; see [`SimDisk::copy_on_write`].
+    is_copy_on_write: bool,
     pub(super) locked: BTreeSet<Inode>,
 }
 
 /// The way in which a call continues after power and faults were checked.
-pub(super) enum Verdict {
+pub(super) enum CallOutcome {
     Proceed,
     /// The power fails during this call: a sync does not happen, any other call may or may not.
-    Cut,
+    PowerLost,
     /// An injected fault affects this call.
-    Strike(Effect),
+    Faulted(Effect),
 }
 
 impl State {
     /// Counts a call, and decides whether a power cut or an injected fault affects it.
-    pub(super) fn enter(&mut self, operation: Operation, path: &Path) -> io::Result<Verdict> {
+    pub(super) fn enter(&mut self, operation: Operation, path: &Path) -> io::Result<CallOutcome> {
         if self.is_cut {
             return Err(power_cut());
         }
         self.count(operation);
         if operation.is_mutating() && self.cut_at == Some(self.counters.mutations) {
             self.is_cut = true;
-            return Ok(Verdict::Cut);
+            return Ok(CallOutcome::PowerLost);
         }
         match self.faults.strike(operation, path) {
-            None => Ok(Verdict::Proceed),
+            None => Ok(CallOutcome::Proceed),
             Some(effect) => match effect.refusal() {
                 Some(error) => Err(error),
-                None => Ok(Verdict::Strike(effect)),
+                None => Ok(CallOutcome::Faulted(effect)),
             },
         }
     }
@@ -190,12 +190,16 @@ impl State {
     }
 
     fn used_bytes(&self) -> u64 {
-        self.tree.used_bytes(if self.is_copying { Content::filled_pages } else { Content::pages })
+        self.tree.used_bytes(if self.is_copy_on_write {
+            Content::filled_pages
+        } else {
+            Content::pages
+        })
     }
 
     pub(super) fn write(&mut self, inode: Inode, bytes: &[u8], offset: u64) -> io::Result<()> {
         let end = offset + bytes.len() as u64;
-        if self.is_copying && !is_zero(bytes) {
+        if self.is_copy_on_write && !is_zero(bytes) {
             // The pages are written elsewhere before the current ones are freed.
             self.check_pages(end.div_ceil(PAGE_BYTES) - offset / PAGE_BYTES)?;
         } else {
@@ -224,7 +228,7 @@ impl SimDisk {
     /// no space, allocated or not, and to overwrite a page it needs the space of another one.
     pub fn copying() -> Self {
         let disk = Self::default();
-        disk.state.lock().is_copying = true;
+        disk.state.lock().is_copy_on_write = true;
         disk
     }
 
@@ -322,9 +326,10 @@ impl SimDisk {
     /// Returns a disk with the settings of `state` that holds `tree`.
     fn holding(state: &State, tree: Tree) -> Self {
         let capacity_bytes = state.capacity_bytes;
-        let is_copying = state.is_copying;
+        let is_copy_on_write = state.is_copy_on_write;
         let inodes_max = state.inodes_max;
-        let successor = State { tree, capacity_bytes, inodes_max, is_copying, ..State::default() };
+        let successor =
+            State { tree, capacity_bytes, inodes_max, is_copy_on_write, ..State::default() };
         let state = Arc::new(Mutex::new(successor));
         Self { state, watch: Watch::default(), audit: Watch::default() }
     }
@@ -435,8 +440,8 @@ impl SimDisk {
         self.announce(operation, path, 0, 0);
         let mut state = self.state.lock();
         match state.enter(operation, path)? {
-            Verdict::Cut => change(&mut state).and(Err(power_cut())),
-            Verdict::Proceed | Verdict::Strike(_) => change(&mut state),
+            CallOutcome::PowerLost => change(&mut state).and(Err(power_cut())),
+            CallOutcome::Proceed | CallOutcome::Faulted(_) => change(&mut state),
         }
     }
 
@@ -507,10 +512,10 @@ impl Disk for SimDisk {
         self.announce(Operation::SyncDir, path, 0, 0);
         let mut state = self.state.lock();
         match state.enter(Operation::SyncDir, path)? {
-            Verdict::Proceed => state.tree.sync_dir(path),
-            Verdict::Cut => Err(power_cut()),
-            Verdict::Strike(Effect::SyncFails) => Err(eio()),
-            Verdict::Strike(_) => Ok(()),
+            CallOutcome::Proceed => state.tree.sync_dir(path),
+            CallOutcome::PowerLost => Err(power_cut()),
+            CallOutcome::Faulted(Effect::SyncFails) => Err(eio()),
+            CallOutcome::Faulted(_) => Ok(()),
         }
     }
 

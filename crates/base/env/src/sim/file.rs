@@ -1,11 +1,10 @@
 //! Open files and held locks of a simulated disk.
 //!
-//! `announce` shows a call to the test's observers. `enter` then returns its [`Verdict`]: the call
-//! proceeds, the power fails during it (`Cut`), or an injected fault affects it (`Strike`).
+//! Each call is first shown to the test's observers (`announce`). `enter` then decides its
+//! [`CallOutcome`]: it proceeds, the power fails during it, or an injected fault affects it.
 //!
-//! `change` does both, and then runs a closure on the disk's state. `Operation::Look` only queries
-//! metadata. Of the faults, `PhantomWrite` reports success without writing, and `MisdirectedWrite`
-//! writes at a wrong offset.
+//! `change` does both, and then runs a closure on the disk's state. Of the faults, `PhantomWrite`
+//! reports success without writing, and `MisdirectedWrite` writes at a wrong offset.
 
 use std::io::{self, IoSlice};
 use std::path::PathBuf;
@@ -13,7 +12,7 @@ use std::path::PathBuf;
 use rustix::io::Errno;
 
 use super::content::BadSector;
-use super::disk::{SimDisk, Verdict, power_cut};
+use super::disk::{CallOutcome, SimDisk, power_cut};
 use super::fault::{Effect, Operation, eio, enospc};
 use super::tree::Inode;
 use crate::{File, FileLock};
@@ -54,10 +53,10 @@ impl File for SimFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         self.disk.announce(Operation::Read, &self.path, offset, buffer.len());
         let mut state = self.disk.state.lock();
-        let verdict = state.enter(Operation::Read, &self.path)?;
+        let call_outcome = state.enter(Operation::Read, &self.path)?;
         let content = state.tree.content(self.inode)?;
         let count = content.read(buffer, offset).map_err(|BadSector| eio())?;
-        if let Verdict::Strike(Effect::FlipBit { bit }) = verdict
+        if let CallOutcome::Faulted(Effect::FlipBit { bit }) = call_outcome
             && let Some(byte) = buffer.get_mut(bit / 8)
         {
             *byte ^= 1 << (bit % 8);
@@ -69,7 +68,7 @@ impl File for SimFile {
     /// Reads from the simulated page cache. There is none, except in some simulations that shrink
     /// limits (`squeeze`): there, every read at an even offset hits it. Injected faults do not
     /// apply.
-    fn read_resident(&self, buffer: &mut [u8], offset: u64) -> bool {
+    fn read_from_page_cache(&self, buffer: &mut [u8], offset: u64) -> bool {
         if !crate::squeezed!("page cache", false, true) || !offset.is_multiple_of(2) {
             return false;
         }
@@ -84,20 +83,22 @@ impl File for SimFile {
         let mut state = self.disk.state.lock();
         state.counters.bytes_written += bytes.len() as u64;
         match state.enter(Operation::Write, &self.path)? {
-            Verdict::Cut => state.write(self.inode, bytes, offset).and(Err(power_cut())),
-            Verdict::Strike(Effect::PhantomWrite) => Ok(()),
-            Verdict::Strike(Effect::MisdirectedWrite { distance }) => {
+            CallOutcome::PowerLost => state.write(self.inode, bytes, offset).and(Err(power_cut())),
+            CallOutcome::Faulted(Effect::PhantomWrite) => Ok(()),
+            CallOutcome::Faulted(Effect::MisdirectedWrite { distance }) => {
                 state.write(self.inode, bytes, offset + distance)
             }
-            Verdict::Strike(Effect::ShortWrite { bytes: count }) if count < bytes.len() => {
+            CallOutcome::Faulted(Effect::ShortWrite { bytes: count }) if count < bytes.len() => {
                 state.write(self.inode, &bytes[..count], offset).and(Err(enospc()))
             }
-            Verdict::Proceed | Verdict::Strike(_) => state.write(self.inode, bytes, offset),
+            CallOutcome::Proceed | CallOutcome::Faulted(_) => {
+                state.write(self.inode, bytes, offset)
+            }
         }
     }
 
     /// Only counts the bytes: this is a hint to begin writeback, and makes nothing durable.
-    fn write_out(&self, _offset: u64, length: u64) {
+    fn start_writeback(&self, _offset: u64, length: u64) {
         self.disk.state.lock().counters.bytes_written_out += length;
     }
 
@@ -114,17 +115,17 @@ impl File for SimFile {
     fn sync_all(&self) -> io::Result<()> {
         self.disk.announce(Operation::Sync, &self.path, 0, 0);
         let mut state = self.disk.state.lock();
-        let verdict = state.enter(Operation::Sync, &self.path)?;
+        let call_outcome = state.enter(Operation::Sync, &self.path)?;
         let content = state.tree.content(self.inode)?;
-        match verdict {
-            Verdict::Proceed => content.sync(),
-            Verdict::Cut => return Err(power_cut()),
-            Verdict::Strike(Effect::SyncFails) => {
+        match call_outcome {
+            CallOutcome::Proceed => content.sync(),
+            CallOutcome::PowerLost => return Err(power_cut()),
+            CallOutcome::Faulted(Effect::SyncFails) => {
                 content.lose_unsynced();
                 state.counters.failed_syncs += 1;
                 return Err(eio());
             }
-            Verdict::Strike(_) => {}
+            CallOutcome::Faulted(_) => {}
         }
         Ok(())
     }

@@ -50,7 +50,7 @@ impl Change {
     }
 
     /// The names that disappear or appear.
-    fn places(&self) -> impl Iterator<Item = &Location> {
+    fn locations(&self) -> impl Iterator<Item = &Location> {
         self.from.iter().chain(&self.to)
     }
 }
@@ -58,20 +58,20 @@ impl Change {
 /// The files and names that a set of changes affects. Another change depends on the set if it
 /// affects one of them.
 #[derive(Default)]
-struct Touched<'a> {
+struct ChangeFootprint<'a> {
     inodes: BTreeSet<Inode>,
-    places: BTreeSet<&'a Location>,
+    locations: BTreeSet<&'a Location>,
 }
 
-impl<'a> Touched<'a> {
+impl<'a> ChangeFootprint<'a> {
     fn add(&mut self, change: &'a Change) {
         self.inodes.insert(change.inode);
-        self.places.extend(change.places());
+        self.locations.extend(change.locations());
     }
 
-    fn is_entangled_with(&self, change: &Change) -> bool {
+    fn overlaps(&self, change: &Change) -> bool {
         self.inodes.contains(&change.inode)
-            || change.places().any(|location| self.places.contains(location))
+            || change.locations().any(|location| self.locations.contains(location))
     }
 }
 
@@ -229,9 +229,9 @@ impl Tree {
         self.directory(inode)?;
         let pending = std::mem::take(&mut self.pending);
         let mut taken = vec![false; pending.len()];
-        let mut later = Touched::default();
+        let mut later = ChangeFootprint::default();
         for (change, is_taken) in pending.iter().zip(&mut taken).rev() {
-            *is_taken = change.durable_with() == Some(inode) || later.is_entangled_with(change);
+            *is_taken = change.durable_with() == Some(inode) || later.overlaps(change);
             if *is_taken {
                 later.add(change);
             }
@@ -302,10 +302,10 @@ impl Tree {
     /// The tree as a power cut may leave it.
     pub(super) fn after_crash(&self, keep: u8, block_bytes: u64, random: &mut Random) -> Self {
         let mut image = self.clone();
-        let mut lost = Touched::default();
+        let mut lost = ChangeFootprint::default();
         for change in &self.pending {
             let is_kept = random.chance(keep);
-            if is_kept && !lost.is_entangled_with(change) {
+            if is_kept && !lost.overlaps(change) {
                 image.make_durable(change);
             } else {
                 lost.add(change);

@@ -41,8 +41,10 @@ fn resident_read_returns_all_bytes_or_declines() {
         let file = disk.open(&path, OpenMode::Read).unwrap();
         let mut bytes = [0; 5];
         // Not every file system supports it.
-        assert!(!file.read_resident(&mut bytes, 2) || bytes == *b"ntent");
-        assert!(!file.read_resident(&mut bytes, 4) && !file.read_resident(&mut bytes, 8));
+        assert!(!file.read_from_page_cache(&mut bytes, 2) || bytes == *b"ntent");
+        assert!(
+            !file.read_from_page_cache(&mut bytes, 4) && !file.read_from_page_cache(&mut bytes, 8)
+        );
     });
 }
 
