@@ -17,20 +17,20 @@ use crate::command::{
 use crate::{Error, Kind, LogEntry, LogPosition, PerEntry, Result};
 
 /// A decoded entry.
-pub(crate) struct Decoded {
+pub(crate) struct DecodedEntry {
     pub position: LogPosition,
-    pub body: Body,
+    pub body: EntryBody,
 }
 
 /// The decoded content of an entry.
-pub(crate) enum Body {
+pub(crate) enum EntryBody {
     Envelope(Envelope),
     Split(SplitEntry),
     Membership(Bytes),
     Blank,
 }
 
-impl Body {
+impl EntryBody {
     /// Returns the entry's timestamp on the replicated clock, and the lag of that clock behind wall
     /// time, if the entry has commands.
     pub fn stamp(&self) -> Option<(u64, Option<i64>)> {
@@ -53,7 +53,7 @@ pub(crate) struct SplitEntry {
 pub(crate) fn decode(
     entries: &[LogEntry],
     mut expected: Option<LogIndex>,
-) -> Result<PerEntry<Decoded>> {
+) -> Result<PerEntry<DecodedEntry>> {
     let mut decoded = PerEntry::with_capacity(entries.len());
     for entry in entries {
         let index = entry.position.index;
@@ -63,15 +63,15 @@ pub(crate) fn decode(
         expected = Some(LogIndex(index.0 + 1));
         let body = match &entry.kind {
             Kind::Normal(payload) => decode_payload(index, payload)?,
-            Kind::Membership(membership) => Body::Membership(membership.clone()),
-            Kind::Blank => Body::Blank,
+            Kind::Membership(membership) => EntryBody::Membership(membership.clone()),
+            Kind::Blank => EntryBody::Blank,
         };
-        decoded.push(Decoded { position: entry.position, body });
+        decoded.push(DecodedEntry { position: entry.position, body });
     }
     Ok(decoded)
 }
 
-fn decode_payload(index: LogIndex, payload: &Bytes) -> Result<Body> {
+fn decode_payload(index: LogIndex, payload: &Bytes) -> Result<EntryBody> {
     let envelope = decode_envelope(index, payload)?;
     // The replica has created the new range's state only if `is_split` recognized the entry.
     if envelope.apply_version >= SPLITS_APPLY_VERSION
@@ -80,9 +80,9 @@ fn decode_payload(index: LogIndex, payload: &Bytes) -> Result<Body> {
         && let [Item { operation: Some(Operation::Split(split)), .. }] = command.items.as_slice()
     {
         let Envelope { stamp_ms, lag_ms, .. } = envelope;
-        return Ok(Body::Split(SplitEntry { stamp_ms, lag_ms, split: split.clone() }));
+        return Ok(EntryBody::Split(SplitEntry { stamp_ms, lag_ms, split: split.clone() }));
     }
-    Ok(Body::Envelope(envelope))
+    Ok(EntryBody::Envelope(envelope))
 }
 
 fn decode_envelope(index: LogIndex, payload: &Bytes) -> Result<Envelope> {

@@ -18,12 +18,12 @@ pub(crate) struct EmptyInterval {
 
 impl EmptyInterval {
     /// Returns the key from which to scan for keys at or after `start`.
-    pub fn skip(&self, start: &Bytes) -> Bytes {
+    pub fn scan_start(&self, start: &Bytes) -> Bytes {
         if self.contains(start) { self.end.clone() } else { start.clone() }
     }
 
     /// Records that nothing is visible any more from `start` to `last`, inclusive.
-    pub fn sweep(&mut self, start: &Bytes, last: &Bytes) {
+    pub fn note_emptied(&mut self, start: &Bytes, last: &Bytes) {
         // A copy, since the key is a slice of the request that named it.
         let known = self.contains(start).then(|| take(&mut self.start));
         let start = known.unwrap_or_else(|| Bytes::copy_from_slice(start));
@@ -31,7 +31,7 @@ impl EmptyInterval {
     }
 
     /// Records that `key` exists from now on.
-    pub fn fill(&mut self, key: &Bytes) {
+    pub fn note_put(&mut self, key: &Bytes) {
         if self.contains(key) {
             self.end = Bytes::copy_from_slice(key);
         }
@@ -49,20 +49,24 @@ mod tests {
     #[test]
     fn steps_go_on_where_the_last_one_ended_until_a_key_is_written_there() {
         let key = |text: &'static str| Bytes::from(text);
-        let mut swept = EmptyInterval::default();
-        assert_eq!(swept.skip(&key("")), "");
-        swept.sweep(&key("a"), &key("c"));
-        assert_eq!(swept.skip(&key("a")), "c\0");
-        assert_eq!(swept.skip(&key("b")), "c\0");
-        assert_eq!(swept.skip(&key("")), "", "what lies before it was not looked at");
-        assert_eq!(swept.skip(&key("c\0")), "c\0");
-        swept.sweep(&key("a"), &key("f"));
-        assert_eq!(swept.skip(&key("a")), "f\0");
-        swept.fill(&key("g"));
-        assert_eq!(swept.skip(&key("a")), "f\0");
-        swept.fill(&key("b"));
-        assert_eq!(swept.skip(&key("a")), "b", "what lies before the new key is as it was");
-        swept.fill(&key("a"));
-        assert_eq!(swept.skip(&key("a")), "a");
+        let mut known_empty = EmptyInterval::default();
+        assert_eq!(known_empty.scan_start(&key("")), "");
+        known_empty.note_emptied(&key("a"), &key("c"));
+        assert_eq!(known_empty.scan_start(&key("a")), "c\0");
+        assert_eq!(known_empty.scan_start(&key("b")), "c\0");
+        assert_eq!(known_empty.scan_start(&key("")), "", "what lies before it was not looked at");
+        assert_eq!(known_empty.scan_start(&key("c\0")), "c\0");
+        known_empty.note_emptied(&key("a"), &key("f"));
+        assert_eq!(known_empty.scan_start(&key("a")), "f\0");
+        known_empty.note_put(&key("g"));
+        assert_eq!(known_empty.scan_start(&key("a")), "f\0");
+        known_empty.note_put(&key("b"));
+        assert_eq!(
+            known_empty.scan_start(&key("a")),
+            "b",
+            "what lies before the new key is as it was"
+        );
+        known_empty.note_put(&key("a"));
+        assert_eq!(known_empty.scan_start(&key("a")), "a");
     }
 }

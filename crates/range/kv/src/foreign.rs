@@ -43,7 +43,7 @@ mod tests {
     use holdfast_model::ClientId;
 
     use super::*;
-    use crate::records::{Attachment, Subject, attachment_key, lease_key};
+    use crate::records::{Attachment, ExpirySubject, attachment_key, lease_key};
 
     #[test]
     fn record_belongs_to_the_half_of_its_subject_or_to_both() {
@@ -56,10 +56,10 @@ mod tests {
             ((Family::Lock, high.clone()), (false, true)),
             ((Family::Lease, lease_key(lease)), (false, true)),
             ((Family::Lease, attachment_key(lease, &Attachment::Key(low.clone()))), (false, true)),
-            (due(Subject::Key(high.clone())), (false, true)),
-            (due(Subject::Lock(low)), (true, false)),
-            (due(Subject::Lease(lease)), (false, true)),
-            (due(Subject::Session(ClientId(1))), (true, true)),
+            (due(ExpirySubject::Key(high.clone())), (false, true)),
+            (due(ExpirySubject::Lock(low)), (true, false)),
+            (due(ExpirySubject::Lease(lease)), (false, true)),
+            (due(ExpirySubject::Session(ClientId(1))), (true, true)),
             ((Family::Session, high.clone()), (true, true)),
             ((Family::Meta, high), (true, true)),
         ] {

@@ -13,16 +13,13 @@
 //! From the `ReadPoint`, which identifies the state: the revision, and the replicated clock by
 //! which keys expire.
 //!
-//! From `Published`, the state that is kept in memory:
+//! From `RangeMetadata`, the state that is kept in memory:
 //! * the range's configuration, compacted revision, alarms, users and roles;
-//! * `marks`, samples of the revision at past times, and `deletions`, the approximate wall times of
-//!   past deletions;
-//! * `backup`: the revisions that are retained for backups, and whether a restore is in progress;
-//! * `lineage`: the split that created the range, and its own latest split;
-//! * `loose`: a record of the leases and transactions whose keys a split could put into different
-//!   ranges;
-//! * `transactions`: the two-phase commits that are prepared here (`parts`) or were committed here
-//!   (`decisions`).
+//! * samples of the revision at past times, and the approximate wall times of past deletions;
+//! * the revisions that are retained for backups, and whether a restore is in progress;
+//! * the split that created the range, its own latest split, and the leases and transactions that
+//!   another split could break;
+//! * the two-phase commits that are prepared here (`parts`) or were committed here (`decisions`).
 //!
 //! It leaves out what may differ between replicas with the same state:
 //! * old versions, and records that a split has given to another range, which compaction drops at
@@ -42,7 +39,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::auth::AuthStore;
 use crate::foreign::is_owned;
-use crate::reader::Published;
+use crate::reader::RangeMetadata;
 use crate::records::{
     AlarmsRecord, AuthRecord, AuthRoleRecord, AuthUserRecord, ChunkRecord, ResultRecord,
     SessionRecord, decode_record, session_from_key,
@@ -54,28 +51,28 @@ use crate::{Lineage, Result};
 pub(crate) fn state_hash(
     engine: &Engine,
     point: ReadPoint,
-    published: &Published,
+    metadata: &RangeMetadata,
     check_cancelled: &dyn Fn(usize) -> Result<()>,
 ) -> Result<u64> {
     let mut hash = Xxh3::new();
-    settings(&mut hash, point, published);
+    settings(&mut hash, point, metadata);
     for (keys, found) in scan(engine, Family::Data, point)?.enumerate() {
         check_cancelled(keys)?;
         let (key, record) = found?;
-        if published.config.is_some_and(|config| config.owns(&key)) {
-            field(&mut hash, &key);
-            word(&mut hash, record.seq);
-            word(&mut hash, u64::from(record.ordinal));
-            field(&mut hash, &record.value);
+        if metadata.config.is_some_and(|config| config.owns(&key)) {
+            hash_bytes(&mut hash, &key);
+            hash_u64(&mut hash, record.seq);
+            hash_u64(&mut hash, u64::from(record.ordinal));
+            hash_bytes(&mut hash, &record.value);
         }
     }
     for family in [Family::Expiry, Family::Lease, Family::Lock] {
-        word(&mut hash, u64::from(family.byte()));
+        hash_u64(&mut hash, u64::from(family.byte()));
         for found in scan(engine, family, point)? {
             let (key, record) = found?;
-            if is_owned(published.span(), family, &key) {
-                field(&mut hash, &key);
-                field(&mut hash, &record.value);
+            if is_owned(metadata.span(), family, &key) {
+                hash_bytes(&mut hash, &key);
+                hash_bytes(&mut hash, &record.value);
             }
         }
     }
@@ -83,56 +80,55 @@ pub(crate) fn state_hash(
     Ok(hash.digest())
 }
 
-/// Hashes the revision, the clock, and the state that readers get from memory.
-pub(crate) fn settings(hash: &mut Xxh3, point: ReadPoint, published: &Published) {
-    word(hash, point.revision.0);
-    word(hash, point.clock_ms);
-    word(hash, published.compacted.0);
+/// Hashes the revision, the clock, and the metadata that readers get from memory.
+pub(crate) fn settings(hash: &mut Xxh3, point: ReadPoint, metadata: &RangeMetadata) {
+    hash_u64(hash, point.revision.0);
+    hash_u64(hash, point.clock_ms);
+    hash_u64(hash, metadata.compacted.0);
     // Samples of the revision at past times, which drive the compaction of history.
-    for mark in &published.marks {
-        field(hash, &mark.encode_to_vec());
+    for sample in &metadata.revision_samples {
+        hash_bytes(hash, &sample.encode_to_vec());
     }
-    if published.deletions.latest_ms > 0 {
-        field(hash, &published.deletions.to_record().encode_to_vec());
+    if metadata.deletions.latest_ms > 0 {
+        hash_bytes(hash, &metadata.deletions.to_record().encode_to_vec());
     }
-    if !published.alarms.is_empty() {
-        field(hash, &AlarmsRecord::of(&published.alarms).encode_to_vec());
+    if !metadata.alarms.is_empty() {
+        hash_bytes(hash, &AlarmsRecord::of(&metadata.alarms).encode_to_vec());
     }
-    // `is_fresh`: users and roles were never changed.
-    if !published.auth.is_fresh() {
-        users(hash, &published.auth);
+    if !metadata.auth.is_unmodified() {
+        users(hash, &metadata.auth);
     }
-    if published.backup.encoded_len() > 0 {
-        field(hash, &published.backup.encode_to_vec());
+    if metadata.backup.encoded_len() > 0 {
+        hash_bytes(hash, &metadata.backup.encode_to_vec());
     }
-    if let Some(config) = published.config {
-        field(hash, &config.to_configure().encode_to_vec());
+    if let Some(config) = metadata.config {
+        hash_bytes(hash, &config.to_configure().encode_to_vec());
     }
-    if published.lineage != Lineage::default() {
-        field(hash, &published.lineage.to_record().encode_to_vec());
+    if metadata.lineage != Lineage::default() {
+        hash_bytes(hash, &metadata.lineage.to_record().encode_to_vec());
     }
     // The obstacles to a split.
-    if let Some(loose) = published.loose.to_record() {
-        field(hash, &loose.encode_to_vec());
+    if let Some(split_hazards) = metadata.split_hazards.to_record() {
+        hash_bytes(hash, &split_hazards.encode_to_vec());
     }
-    for part in published.transactions.parts.iter() {
-        field(hash, &part.encode_to_vec());
+    for part in metadata.transactions.parts.iter() {
+        hash_bytes(hash, &part.encode_to_vec());
     }
-    for decision in published.transactions.decisions.values() {
-        field(hash, &decision.encode_to_vec());
+    for decision in metadata.transactions.decisions.values() {
+        hash_bytes(hash, &decision.encode_to_vec());
     }
 }
 
 /// Hashes users and roles, in the order of their names.
 fn users(hash: &mut Xxh3, auth: &AuthStore) {
-    field(hash, &AuthRecord::of(auth).encode_to_vec());
+    hash_bytes(hash, &AuthRecord::of(auth).encode_to_vec());
     for (name, user) in auth.users() {
-        field(hash, name.as_bytes());
-        field(hash, &AuthUserRecord::of(user).encode_to_vec());
+        hash_bytes(hash, name.as_bytes());
+        hash_bytes(hash, &AuthUserRecord::of(user).encode_to_vec());
     }
     for (name, role) in auth.roles() {
-        field(hash, name.as_bytes());
-        field(hash, &AuthRoleRecord::of(role).encode_to_vec());
+        hash_bytes(hash, name.as_bytes());
+        hash_bytes(hash, &AuthRoleRecord::of(role).encode_to_vec());
     }
 }
 
@@ -147,10 +143,10 @@ pub(crate) fn sessions(hash: &mut Xxh3, records: Scan) -> Result<()> {
 
 /// Hashes a session with the results that its client has not acknowledged yet.
 pub(crate) fn session(hash: &mut Xxh3, client: ClientId, (record, results): &StoredSession) {
-    field(hash, &client.to_bytes());
-    field(hash, &record.encode_to_vec());
+    hash_bytes(hash, &client.to_bytes());
+    hash_bytes(hash, &record.encode_to_vec());
     for (_, result) in results.range(record.watermark..) {
-        field(hash, &result.encode_to_vec());
+        hash_bytes(hash, &result.encode_to_vec());
     }
 }
 
@@ -177,12 +173,12 @@ fn scan(engine: &Engine, family: Family, point: ReadPoint) -> Result<Scan> {
     Ok(engine.scan(family, all, point, false)?)
 }
 
-pub(crate) fn word(hash: &mut Xxh3, word: u64) {
-    hash.update(&word.to_le_bytes());
+pub(crate) fn hash_u64(hash: &mut Xxh3, number: u64) {
+    hash.update(&number.to_le_bytes());
 }
 
 /// Adds bytes with their length, so that moving bytes between neighbours changes the hash.
-pub(crate) fn field(hash: &mut Xxh3, bytes: &[u8]) {
-    word(hash, bytes.len() as u64);
+pub(crate) fn hash_bytes(hash: &mut Xxh3, bytes: &[u8]) {
+    hash_u64(hash, bytes.len() as u64);
     hash.update(bytes);
 }

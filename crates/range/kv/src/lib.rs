@@ -20,8 +20,8 @@
 //!
 //! For example, a put is checked by `validate` and encoded by `command`. Once it is committed,
 //! `decode` parses the entry, `prefetch` loads the key's current version, and `apply` executes the
-//! put on the write buffer in `working`. Then `machine` writes that buffer to the engine, and
-//! returns the outcome and a watch event.
+//! put in the `write_buffer`. Then `machine` writes that buffer to the engine, and returns the
+//! outcome and a watch event.
 //!
 //! Owns: the commands of a range and their encoding, revisions, conditions and transactions, TTLs,
 //! leases, locks with fencing tokens, client sessions (which deduplicate retries), history, watch
@@ -65,7 +65,6 @@ mod key_run;
 mod lineage;
 mod live;
 mod log;
-mod loose;
 mod machine;
 mod outcome;
 mod prefetch;
@@ -75,10 +74,11 @@ mod reader;
 mod records;
 mod runs;
 mod sessions;
+mod split_hazards;
 mod tally;
 mod transactions;
 mod validate;
-mod working;
+mod write_buffer;
 
 pub use apply::{KeyEighths, fit_wide_reads};
 pub use auth::{AuthAccess, AuthRefusal, AuthResponse, AuthStore, AuthUser};
@@ -89,10 +89,10 @@ pub use claims::Claims;
 pub use command::{Command, Envelope, Item, Operation};
 // Bounds on the wall times of the deletions before and after a revision.
 pub use deletion_times::TimeMark;
-// The comparison of replicas: `Descent` searches their Merkle trees for the records that differ.
+// The comparison of replicas.
 pub use digest::{
     DIFFERENCES_MAX, Descent, Differences, Digester, IndexEntry, Level, LevelReader, MerkleTree,
-    Mismatch, RecordName, RecordSubject, StatePart, Subtree, Subtrees, differing_parts,
+    Mismatch, RecordName, RecordSubject, StateSection, Subtree, Subtrees, differing_parts,
 };
 pub use entry::{Entry, record_expires_at_ms, record_head_bytes};
 pub use error::Error;
@@ -100,8 +100,8 @@ pub use event::{Event, EventKind, Previous, RevisionEvents};
 pub use holdfast_lsm::{Cached, ReadPoint};
 // The compact form of a very large deletion: one sorted list of keys instead of an event for each.
 pub use key_run::{EventPacker, KeyRun, UNPACKED_EVENTS_MAX};
-// The split that created a range (`Birth`), and its own latest split.
-pub use lineage::{Birth, Lineage};
+// The split that created a range, and its own latest split.
+pub use lineage::{Lineage, SplitOrigin};
 pub use live::{LiveCount, LiveData};
 pub use log::{Applied, ApplyResult, Kind, LogEntry, LogPosition, PerCommand, PerEntry};
 pub use machine::{Seed, StateMachine};
@@ -111,19 +111,18 @@ pub use outcome::{
     TxnResult,
 };
 // Prefetching: decoded entries, the records that they need from the disk, and those once read.
-pub use prefetch::{ColdPart, Prepared, Warmed};
+pub use prefetch::{ColdReads, ColdRecords, Prepared};
 pub use range_config::RangeConfig;
 pub use reader::{
     At, BACKUP_PAGE_BYTES_MAX, BackupPage, BackupPart, BackupRequest, ChangesPage, CountPage,
     HistoryHash, KeySet, LeaseInfo, Page, Reader, ScanRequest, SessionStats, SizePage, Versions,
 };
-// A `Run` is the consecutive log entries of one leader in one term.
+// The consecutive log entries of one leader in one term.
 pub use runs::{RUNS_MAX, Run};
 pub use sessions::SESSION_TABLE_BYTES_MAX;
 // The size of the live data (the newest version of each key), and how exact it is.
-pub use tally::{Counted, Precision};
-// Two-phase commit: a *part* is the work that one range has prepared, and a `Decision` is the
-// commit record.
+pub use tally::{LiveDataSize, Precision};
+// Two-phase commit: the commit record, and the work that a range has prepared.
 pub use transactions::{Decision, Parts, TxnPart};
 pub use validate::{Invalid, Limits, RENEW_LEASES_MAX, TXN_DEPTH_MAX, validate};
 

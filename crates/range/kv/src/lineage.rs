@@ -1,15 +1,15 @@
 //! The split history of a range (one shard).
 //!
 //! In a split, the *parent* gives half of its keys to a new range, the *child*. A range records the
-//! split that created it (its *birth*) and its own latest split. Client *sessions*, which store the
-//! results of writes for retries, use them to determine whether a stored result predates a split.
-//! Times are in *range time*, the replicated clock that log entries carry.
+//! split that created it and its own latest split. Client *sessions*, which store the results of
+//! writes for retries, use them to determine whether a stored result predates a split. Times are in
+//! *range time*, the replicated clock that log entries carry.
 
 use std::time::Duration;
 
 use holdfast_model::{LogIndex, RangeId};
 
-use crate::records::{BirthRecord, SplitRecord};
+use crate::records::{SplitOriginRecord, SplitRecord};
 
 /// Range time after its creation for which a child counts as *young*. It is longer than a client
 /// keeps an outdated cluster map.
@@ -23,12 +23,12 @@ pub struct Lineage {
     /// The log index of that split.
     pub split_index: Option<LogIndex>,
     /// The split that created it.
-    pub birth: Option<Birth>,
+    pub birth: Option<SplitOrigin>,
 }
 
 /// The split that created a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Birth {
+pub struct SplitOrigin {
     /// The range that was split.
     pub parent: RangeId,
     /// Index of the split in the parent's log. The child's own entries follow it.
@@ -62,7 +62,7 @@ impl Lineage {
         Self {
             child: has_split.then_some(RangeId(record.child)),
             split_index: has_split.then_some(LogIndex(record.index)),
-            birth: record.birth.map(|BirthRecord { parent, index, clock_ms }| Birth {
+            birth: record.birth.map(|SplitOriginRecord { parent, index, clock_ms }| SplitOrigin {
                 parent: RangeId(parent),
                 index: LogIndex(index),
                 clock_ms,
@@ -75,7 +75,7 @@ impl Lineage {
         SplitRecord {
             child: self.child.map_or(0, |child| child.0),
             index: self.split_index.map_or(0, |index| index.0),
-            birth: self.birth.map(|Birth { parent, index, clock_ms }| BirthRecord {
+            birth: self.birth.map(|SplitOrigin { parent, index, clock_ms }| SplitOriginRecord {
                 parent: parent.0,
                 index: index.0,
                 clock_ms,

@@ -26,7 +26,7 @@ use prost::Message;
 
 use crate::Result;
 use crate::reader::SharedState;
-use crate::tally::{Arcs, Sum};
+use crate::tally::{ArcSizes, SignedSize};
 
 /// The size of the live data of a range.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
@@ -51,7 +51,7 @@ impl LiveData {
 /// dropped, the engine retains that state in memory and on disk.
 pub struct LiveCount {
     /// The storage engine's snapshot.
-    held: HeldState,
+    snapshot: HeldState,
     scan: Option<Scan>,
     /// The key hashes that the range owns. Other keys are not counted.
     span: Span,
@@ -59,24 +59,24 @@ pub struct LiveCount {
     /// Identifies this scan among those that the state machine has started.
     pub(crate) number: u64,
     /// The sizes so far, one for each equal arc of the span.
-    pub(crate) found: Arcs,
+    pub(crate) found: ArcSizes,
 }
 
 impl LiveCount {
     pub(crate) fn new(
-        held: HeldState,
+        snapshot: HeldState,
         span: Span,
         shared: Arc<SharedState>,
         number: u64,
         arcs: usize,
     ) -> Self {
-        Self { held, scan: None, span, shared, number, found: Arcs::new(arcs) }
+        Self { snapshot, scan: None, span, shared, number, found: ArcSizes::new(arcs) }
     }
 
     /// Releases the memtables of the state if all of it has been flushed, and returns whether it
     /// has. Has no effect once keys were read.
     pub fn leave_memory(&mut self) -> bool {
-        self.held.leave_memory()
+        self.snapshot.leave_memory()
     }
 
     /// Continues the count until about `bytes_max` bytes were read, not including long values.
@@ -90,14 +90,14 @@ impl LiveCount {
     }
 
     fn read_keys(&mut self, bytes_max: usize) -> Result<bool> {
-        let Self { held, scan, span, found, .. } = self;
+        let Self { snapshot, scan, span, found, .. } = self;
         let scan = match scan {
             Some(scan) => scan,
-            None => scan.insert(held.scan(Family::Data)?),
+            None => scan.insert(snapshot.scan(Family::Data)?),
         };
         let mut read = 0;
         let more = scan.visit_lengths(|key, record_bytes| {
-            found.add(*span, key, Sum::added(key, record_bytes));
+            found.add(*span, key, SignedSize::added(key, record_bytes));
             read += read_bytes(key, record_bytes);
             read < bytes_max
         })?;

@@ -6,11 +6,12 @@
 //! other threads. [`StateMachine::apply_prepared`] then executes the commands and writes one engine
 //! batch.
 //!
-//! Readers run concurrently. They get keys from the engine, and the configuration, users and
-//! similar state from a *published* copy in memory. A *read point* identifies a state by its
+//! Readers run concurrently. They get keys from the engine, and the range's metadata (such as its
+//! configuration and users) from a copy in memory. A *read point* identifies a state by its
 //! revision, log index and range time (the replicated clock). The *span* is the interval of key
 //! hashes that the range owns.
 
+use std::mem::take;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,28 +21,29 @@ use holdfast_env::defect;
 use holdfast_lsm::{Batch, Engine, Family, ReadPoint};
 use holdfast_model::{LogIndex, RangeEpoch, ReplicaId, Revision, Span, Term};
 
-use crate::apply::{Applier, Changes, Half};
+use crate::apply::{Applier, ApplyChanges, SplitHalf};
 use crate::auth::{AuthRecordId, AuthRole, AuthStore};
 use crate::command::{Configure, Split};
-use crate::decode::{Body, Decoded, decode};
+use crate::decode::{DecodedEntry, EntryBody, decode};
 use crate::deletion_times::DeletionTimes;
 use crate::digest::Digester;
 use crate::empty_interval::EmptyInterval;
 use crate::foreign::is_owned;
 use crate::live::LiveCount;
-use crate::loose::Loose;
-use crate::prefetch::{Prefetched, Prepared, Scope};
+use crate::prefetch::{PrefetchScope, Prefetched, Prepared};
 use crate::progress::Progress;
-use crate::reader::{Published, Reader, SharedState, first_due_ms};
+use crate::reader::{RangeMetadata, Reader, SharedState, first_due_ms};
 use crate::records::{
     ALARMS, AUTH, AlarmsRecord, AuthRecord, AuthRoleRecord, AuthUserRecord, BACKUP, COMPACTED,
-    CompactedRecord, DELETIONS, ExpiryClass, ExpiryFloors, LOOSE, MARKS, MarksRecord, RANGE_CONFIG,
-    RUNS, SPLIT, auth_record_bounds, auth_record_id_from_key, decode_record,
+    CompactedRecord, DELETIONS, ExpiryClass, ExpiryFloors, RANGE_CONFIG, REVISION_SAMPLES, RUNS,
+    RevisionSamplesRecord, SPLIT, SPLIT_HAZARDS, auth_record_bounds, auth_record_id_from_key,
+    decode_record,
 };
 use crate::sessions::Sessions;
+use crate::split_hazards::SplitHazards;
 use crate::tally::{ARCS, Tally};
 use crate::transactions::Transactions;
-use crate::working::Working;
+use crate::write_buffer::WriteBuffer;
 use crate::{
     Applied, ApplyResult, Error, Lineage, LogEntry, LogPosition, Outcome, PerCommand, PerEntry,
     RangeConfig, Result,
@@ -49,7 +51,7 @@ use crate::{
 
 /// Number of removals from the expiry index after which its first live entry is located again, so
 /// that readers and `Expire` do not scan through tombstones.
-const UNINDEXED_MAX: u64 = 4_096;
+const EXPIRY_REMOVALS_MAX: u64 = 4_096;
 
 /// The first state of the new range (the *child*) in a split, relative to the state of its parent.
 pub struct Seed {
@@ -67,7 +69,7 @@ pub struct Seed {
 /// `apply` is called by one task; readers are cloned from it and run concurrently.
 pub struct StateMachine {
     engine: Arc<Engine>,
-    /// The state that readers see, including the published copy.
+    /// The state that readers see, including the metadata.
     shared: Arc<SharedState>,
     /// The last applied log position, and the last durable one.
     progress: Progress,
@@ -77,12 +79,12 @@ pub struct StateMachine {
     /// keys, leases, locks and sessions by the time at which they expire.
     floors: ExpiryFloors,
     /// Entries removed from the expiry index since its floors were last raised.
-    unindexed: u64,
+    expiry_removals: u64,
     /// A key interval known to be empty, which scans skip.
-    swept: EmptyInterval,
+    known_empty: EmptyInterval,
     /// Number of scans that were started to measure the live data (the newest version of each key).
     /// It identifies the latest one.
-    counts_begun: u64,
+    live_counts_started: u64,
     /// Whether such a scan has finished since the last entry, so that its result is not stored yet.
     has_unstored_count: bool,
     /// Whether an apply or a reload failed half-way, so that the machine must be reopened.
@@ -105,9 +107,9 @@ impl StateMachine {
             engine,
             shared,
             floors: ExpiryFloors::default(),
-            unindexed: 0,
-            swept: EmptyInterval::default(),
-            counts_begun: 0,
+            expiry_removals: 0,
+            known_empty: EmptyInterval::default(),
+            live_counts_started: 0,
             has_unstored_count: false,
             poisoned: false,
         };
@@ -118,12 +120,11 @@ impl StateMachine {
     /// Makes readers refuse everything until [`StateMachine::replaced`], while a Raft snapshot is
     /// installed. Otherwise readers would briefly apply the old span to the snapshot's state.
     pub fn withdraw(&self) {
-        self.shared.published.store(Arc::new(Published::withdrawn()));
+        self.shared.metadata.store(Arc::new(RangeMetadata::withdrawn()));
         // Until the snapshot is loaded, readers must rely neither on the list of prepared
-        // cross-range transactions (`parts`) nor on the expiry index. They use that index only for
-        // revisions from `indexed_since` on.
-        self.shared.parts.show(None);
-        self.shared.indexed_since.store(u64::MAX, Ordering::SeqCst);
+        // cross-range transactions (`parts`) nor on the expiry index.
+        self.shared.parts.publish(None);
+        self.shared.expiry_index_valid_from.store(u64::MAX, Ordering::SeqCst);
     }
 
     /// Loads the engine's state after the caller has replaced it ([`Engine::switch_to`]).
@@ -135,7 +136,7 @@ impl StateMachine {
     pub fn replaced(&mut self) -> Result<()> {
         self.poisoned = true;
         self.progress = Progress::load(&self.engine)?;
-        let before = std::mem::take(&mut self.sessions);
+        let before = take(&mut self.sessions);
         self.load()?;
         // `defect!` is true only if a test enables a seeded bug, in which the old sessions survive
         // the snapshot.
@@ -151,59 +152,59 @@ impl StateMachine {
         let meta = |key: &Bytes| -> Result<Option<Bytes>> {
             Ok(self.engine.get(Family::Meta, key, point)?.map(|record| record.value))
         };
-        let mut published = Published { since: point.index, ..Published::default() };
+        let mut metadata = RangeMetadata { since: point.index, ..RangeMetadata::default() };
         if let Some(record) = self.engine.get(Family::Meta, &RANGE_CONFIG, point)? {
             let configure: Configure = decode_record("meta", record.value)?;
             let bad = Error::MalformedRecord { family: "meta", what: "range has no span" };
             let config = RangeConfig::of(&configure).ok_or(bad)?;
             self.set_engine_span(config, LogIndex(record.seq));
-            published.config = Some(config);
+            metadata.config = Some(config);
         }
         if let Some(value) = meta(&COMPACTED)? {
             let record: CompactedRecord = decode_record("meta", value)?;
-            published.compacted = Revision(record.revision);
+            metadata.compacted = Revision(record.revision);
         }
-        if let Some(value) = meta(&MARKS)? {
-            let record: MarksRecord = decode_record("meta", value)?;
-            published.marks = record.marks;
+        if let Some(value) = meta(&REVISION_SAMPLES)? {
+            let record: RevisionSamplesRecord = decode_record("meta", value)?;
+            metadata.revision_samples = record.revision_samples;
         }
         if let Some(value) = meta(&DELETIONS)? {
             let bad = Error::MalformedRecord { family: "meta", what: "invalid times of deletions" };
-            published.deletions =
+            metadata.deletions =
                 Arc::new(DeletionTimes::of(&decode_record("meta", value)?).ok_or(bad)?);
         }
         if let Some(value) = meta(&ALARMS)? {
             let record: AlarmsRecord = decode_record("meta", value)?;
-            published.alarms = record.alarms()?;
+            metadata.alarms = record.alarms()?;
         }
         if let Some(value) = meta(&AUTH)? {
-            published.auth = Arc::new(self.load_auth(decode_record("meta", value)?, point)?);
+            metadata.auth = Arc::new(self.load_auth(decode_record("meta", value)?, point)?);
         }
         if let Some(value) = meta(&BACKUP)? {
-            published.backup = Arc::new(decode_record("meta", value)?);
+            metadata.backup = Arc::new(decode_record("meta", value)?);
         }
         if let Some(value) = meta(&SPLIT)? {
-            published.lineage = Lineage::of(&decode_record("meta", value)?);
+            metadata.lineage = Lineage::of(&decode_record("meta", value)?);
         }
         if let Some(value) = meta(&RUNS)? {
-            published.runs = Arc::new(decode_record("meta", value)?);
+            metadata.runs = Arc::new(decode_record("meta", value)?);
         }
-        if let Some(value) = meta(&LOOSE)? {
+        if let Some(value) = meta(&SPLIT_HAZARDS)? {
             let bad = Error::MalformedRecord { family: "meta", what: "invalid attachment counts" };
-            published.loose = Loose::of(decode_record("meta", value)?).ok_or(bad)?;
+            metadata.split_hazards = SplitHazards::of(decode_record("meta", value)?).ok_or(bad)?;
         }
-        published.transactions = Transactions::load(&self.engine, point)?;
-        self.shared.parts.show(Some(published.transactions.parts.clone()));
-        self.engine.set_watermark(published.backup.watermark(published.compacted), point.index);
-        self.shared.is_suspended.store(published.backup.is_suspended, Ordering::Release);
-        self.shared.published.store(Arc::new(published));
+        metadata.transactions = Transactions::load(&self.engine, point)?;
+        self.shared.parts.publish(Some(metadata.transactions.parts.clone()));
+        self.engine.set_watermark(metadata.backup.watermark(metadata.compacted), point.index);
+        self.shared.is_suspended.store(metadata.backup.is_suspended, Ordering::Release);
+        self.shared.metadata.store(Arc::new(metadata));
         self.sessions = Sessions::load(&self.engine, point)?;
         self.floors = ExpiryFloors::default();
         self.raise_floors(point.clock_ms)?;
-        self.unindexed = 0;
-        self.swept = EmptyInterval::default();
+        self.expiry_removals = 0;
+        self.known_empty = EmptyInterval::default();
         self.publish_counters();
-        self.shared.indexed_since.store(point.revision.0, Ordering::SeqCst);
+        self.shared.expiry_index_valid_from.store(point.revision.0, Ordering::SeqCst);
         self.publish_tally(&self.progress.tally);
         Ok(())
     }
@@ -255,21 +256,21 @@ impl StateMachine {
         Digester::new(self.engine.hold(), self.shared.clone())
     }
 
-    /// Starts to count the live data, if [`Reader::lacks_count`]. Read the state with
-    /// [`LiveCount::read_on`] while entries continue to be applied, then call
-    /// [`StateMachine::end_count`]. An earlier count is abandoned. Cost: memory only; the engine
-    /// seals its memtable.
+    /// Starts to count the live data, if [`Reader::needs_live_count`]. Read the state with
+    /// [`LiveCount::read_more`] while entries continue to be applied, then call
+    /// [`StateMachine::finish_live_count`]. An earlier count is abandoned. Cost: memory only; the
+    /// engine seals its memtable.
     pub fn count_live(&mut self) -> Option<LiveCount> {
-        let config = self.shared.published.load().config?;
+        let config = self.shared.metadata.load().config?;
         if !self.reader().lacks_count() {
             return None;
         }
-        self.counts_begun += 1;
+        self.live_counts_started += 1;
         let arcs = if config.may_split { ARCS } else { 1 };
-        self.progress.tally.begin(self.counts_begun, arcs);
+        self.progress.tally.begin(self.live_counts_started, arcs);
         let held = self.engine.hold();
         let shared = self.shared.clone();
-        Some(LiveCount::new(held, config.span, shared, self.counts_begun, arcs))
+        Some(LiveCount::new(held, config.span, shared, self.live_counts_started, arcs))
     }
 
     /// Installs the result of a count that has read all keys. It is stored with the next entry, and
@@ -288,8 +289,8 @@ impl StateMachine {
 
     /// Decodes and checks committed entries, and looks up in memory the records they need.
     ///
-    /// Read the cold ones ([`Prepared::take_cold`]) before applying the entries; apply reads what
-    /// is still missing. Nothing may be applied in between. Cost: memory only.
+    /// Read the cold ones ([`PreparedEntries::take_cold`]) before applying the entries; apply reads
+    /// what is still missing. Nothing may be applied in between. Cost: memory only.
     ///
     /// # Errors
     /// As [`StateMachine::apply`]; nothing was applied.
@@ -312,16 +313,24 @@ impl StateMachine {
             return Err(Error::Poisoned);
         }
         let decoded = decode(entries, self.progress.next_index())?;
-        let base = self.progress.applied().point;
-        let published = self.shared.published.load();
-        let scope = Scope {
-            span: published.span(),
-            may_split: published.config.is_some_and(|config| config.may_split),
+        let start_point = self.progress.applied().point;
+        let metadata = self.shared.metadata.load();
+        let scope = PrefetchScope {
+            span: metadata.span(),
+            may_split: metadata.config.is_some_and(|config| config.may_split),
             counts: self.progress.tally.counts(),
         };
         let decoded = (decoded, responds);
-        let in_memory = (&self.sessions, &*published.transactions.parts);
-        Prepared::new(&self.engine, base, decoded, self.floors, &self.swept, in_memory, scope)
+        let in_memory = (&self.sessions, &*metadata.transactions.parts);
+        Prepared::new(
+            &self.engine,
+            start_point,
+            decoded,
+            self.floors,
+            &self.known_empty,
+            in_memory,
+            scope,
+        )
     }
 
     /// Returns the state of the child if `entry`, the next one to apply, is a split that will be
@@ -337,23 +346,31 @@ impl StateMachine {
             return Err(Error::Poisoned);
         }
         let decoded = decode(std::slice::from_ref(entry), self.progress.next_index())?.pop();
-        let Some(Decoded { position, body: Body::Split(entry) }) = decoded else { return Ok(None) };
-        let (base, swept) = (self.progress.applied().point, EmptyInterval::default());
-        let work =
-            Working::new(&self.engine, base, Prefetched::default(), self.floors, swept, false);
-        let published = self.shared.published.load_full();
+        let Some(DecodedEntry { position, body: EntryBody::Split(entry) }) = decoded else {
+            return Ok(None);
+        };
+        let (start_point, known_empty) = (self.progress.applied().point, EmptyInterval::default());
+        let buffer = WriteBuffer::new(
+            &self.engine,
+            start_point,
+            Prefetched::default(),
+            self.floors,
+            known_empty,
+            false,
+        );
+        let metadata = self.shared.metadata.load_full();
         // A split changes no session; the child loads the stored ones.
         let mut sessions = Sessions::default();
         let tally = self.progress.tally.clone();
-        let mut applier = Applier::new(work, &mut sessions, &published, None, tally);
+        let mut applier = Applier::new(buffer, &mut sessions, &metadata, None, tally);
         let members = self.progress.membership_index();
-        let outcome = applier.split_entry(&entry, position.index, members, Half::Child)?;
+        let outcome = applier.split_entry(&entry, position.index, members, SplitHalf::Child)?;
         if !matches!(outcome, Outcome::Split { .. }) {
             return Ok(None);
         }
         let birth = LogPosition { term: Term(0), leader: ReplicaId(0), index: position.index };
         let membership = (birth, entry.split.membership.clone());
-        let Changes { mut batch, point, .. } = applier.finish(birth, Some(&membership))?;
+        let ApplyChanges { mut batch, point, .. } = applier.finish(birth, Some(&membership))?;
         if defect!(CHILD_FORGETS_ANSWERS) {
             for key in self.sessions.chunk_keys() {
                 batch.delete(Family::Session, key, birth.index.0, 0);
@@ -390,7 +407,10 @@ impl StateMachine {
     /// If entries were applied since these were prepared.
     pub fn apply_prepared(&mut self, prepared: Prepared, gate: u64) -> Result<ApplyResult> {
         let point = self.progress.applied().point;
-        assert_eq!(prepared.base, point, "entries are prepared for the state they are applied to");
+        assert_eq!(
+            prepared.start_point, point,
+            "entries are prepared for the state they are applied to"
+        );
         let Some(last) = prepared.decoded.last().map(|entry| entry.position) else {
             return Ok(ApplyResult { point, lag_ms: self.progress.lag_ms, ..<_>::default() });
         };
@@ -407,45 +427,45 @@ impl StateMachine {
         gate: u64,
     ) -> Result<ApplyResult> {
         prepared.count_lookups();
-        let Prepared { decoded, known, base, responds, .. } = prepared;
+        let Prepared { decoded, known, start_point: start, responds, .. } = prepared;
         let positions: PerEntry<LogPosition> = decoded.iter().map(|entry| entry.position).collect();
-        let swept = std::mem::take(&mut self.swept);
-        let (lag_ms, tally) = (self.progress.lag_ms, std::mem::take(&mut self.progress.tally));
-        let work = Working::new(&self.engine, base, known, self.floors, swept, tally.counts());
-        let published = self.shared.published.load_full();
-        let mut applier = Applier::new(work, &mut self.sessions, &published, lag_ms, tally);
+        let (empty, tally) = (take(&mut self.known_empty), take(&mut self.progress.tally));
+        let buffer =
+            WriteBuffer::new(&self.engine, start, known, self.floors, empty, tally.counts());
+        let (lag_ms, metadata) = (self.progress.lag_ms, self.shared.metadata.load_full());
+        let mut applier = Applier::new(buffer, &mut self.sessions, &metadata, lag_ms, tally);
         applier.responds = responds;
         let mut outcomes = PerEntry::with_capacity(positions.len());
         let mut revisions = PerEntry::with_capacity(positions.len());
         let mut memberships = Vec::new();
         let mut members = self.progress.membership_index();
         let mut previous = self.progress.applied().position;
-        for Decoded { position, body } in decoded {
-            applier.note_run(previous.replace(position), position, body.stamp());
+        for DecodedEntry { position, body } in decoded {
+            applier.record_leader_run(previous.replace(position), position, body.stamp());
             let (entry_outcomes, at) = match body {
-                Body::Envelope(envelope) => applier.envelope(envelope, position)?,
-                Body::Split(entry) => {
+                EntryBody::Envelope(envelope) => applier.envelope(envelope, position)?,
+                EntryBody::Split(entry) => {
                     let split =
-                        applier.split_entry(&entry, position.index, members, Half::Parent)?;
+                        applier.split_entry(&entry, position.index, members, SplitHalf::Parent)?;
                     let outcomes = PerCommand::from_buf([vec![split]]);
                     let revisions = PerCommand::from_buf([applier.revision()]);
                     if responds { (outcomes, revisions) } else { Default::default() }
                 }
-                Body::Membership(membership) => {
+                EntryBody::Membership(membership) => {
                     members = Some(position.index);
                     memberships.push((position, membership));
                     Default::default()
                 }
-                Body::Blank => Default::default(),
+                EntryBody::Blank => Default::default(),
             };
             outcomes.push(entry_outcomes);
             revisions.push(at);
         }
         let mut changes = applier.finish(last, memberships.last())?;
-        assert!(changes.point.revision >= base.revision, "revisions never go back");
-        assert!(changes.point.clock_ms >= base.clock_ms, "range time never goes back");
-        (self.floors, self.swept) = (changes.floors, std::mem::take(&mut changes.swept));
-        self.unindexed += changes.unindexed;
+        assert!(changes.point.revision >= start.revision, "revisions never go back");
+        assert!(changes.point.clock_ms >= start.clock_ms, "range time never goes back");
+        (self.floors, self.known_empty) = (changes.floors, take(&mut changes.known_empty));
+        self.expiry_removals += changes.expiry_removals;
         self.write(&mut changes, gate)?;
         (self.progress.lag_ms, self.progress.tally) = (changes.lag_ms, changes.tally);
         self.progress.advance(positions.into_iter(), memberships, changes.point);
@@ -471,39 +491,39 @@ impl StateMachine {
         })
     }
 
-    /// Takes the batch and the published state out of `changes`, and makes them visible.
-    fn write(&mut self, changes: &mut Changes, gate: u64) -> Result<()> {
+    /// Takes the batch and the metadata out of `changes`, and makes them visible.
+    fn write(&mut self, changes: &mut ApplyChanges, gate: u64) -> Result<()> {
         // Before readers see the new span, or a count of keys would include those outside it.
         if let Some(config) = changes.config {
             self.set_engine_span(config, changes.point.index);
         }
         // This comes before the batch: a reader may refuse a state that is still readable, but must
         // never read one that is not.
-        let published = changes.published.take().map(Arc::new);
-        if let Some(published) = &published {
+        let metadata = changes.metadata.take().map(Arc::new);
+        if let Some(metadata) = &metadata {
             // Imported versions become visible one by one, even if the batch resumes the range.
-            if published.backup.is_suspended || changes.has_imported {
+            if metadata.backup.is_suspended || changes.has_imported {
                 self.shared.is_suspended.store(true, Ordering::Release);
             }
             if changes.commits.has_new_parts {
-                let before = self.shared.published.load();
-                let both = before.transactions.parts.union(&published.transactions.parts);
-                self.shared.parts.show(Some(Arc::new(both)));
+                let before = self.shared.metadata.load();
+                let both = before.transactions.parts.union(&metadata.transactions.parts);
+                self.shared.parts.publish(Some(Arc::new(both)));
             }
-            self.shared.published.store(published.clone());
+            self.shared.metadata.store(metadata.clone());
         }
         // Before the floors and the batch, in which a reader no longer finds these keys.
-        if changes.has_unindexed_keys {
-            self.shared.indexed_since.store(changes.point.revision.0, Ordering::SeqCst);
+        if changes.has_key_expiry_removals {
+            self.shared.expiry_index_valid_from.store(changes.point.revision.0, Ordering::SeqCst);
         }
         self.publish_counters();
         // Before the write: a reader that sees these entries must not see an older count.
         if changes.tally.counts() || changes.config.is_some() {
             self.publish_tally(&changes.tally);
         }
-        self.engine.write(std::mem::take(&mut changes.batch), changes.point, gate)?;
+        self.engine.write(take(&mut changes.batch), changes.point, gate)?;
         // Flush a new count, because a replay of the log after a crash would not restore it.
-        if std::mem::take(&mut self.has_unstored_count) {
+        if take(&mut self.has_unstored_count) {
             self.engine.seal();
         }
         if changes.compacted.is_some() {
@@ -512,21 +532,21 @@ impl StateMachine {
         if changes.has_split {
             holdfast_env::sometimes!(SPLIT_APPLIED);
         }
-        if let Some(published) = published {
+        if let Some(metadata) = metadata {
             if changes.commits.has_ended_parts {
-                self.shared.parts.show(Some(published.transactions.parts.clone()));
+                self.shared.parts.publish(Some(metadata.transactions.parts.clone()));
             }
-            let watermark = published.backup.watermark(published.compacted);
+            let watermark = metadata.backup.watermark(metadata.compacted);
             self.engine.set_watermark(watermark, changes.point.index);
-            self.shared.is_suspended.store(published.backup.is_suspended, Ordering::Release);
+            self.shared.is_suspended.store(metadata.backup.is_suspended, Ordering::Release);
         }
         Ok(())
     }
 
     /// Raises the floors once enough has been removed from the expiry index.
     fn raise_floors_if_due(&mut self, clock_ms: u64) -> Result<()> {
-        if self.unindexed >= UNINDEXED_MAX {
-            self.unindexed = 0;
+        if self.expiry_removals >= EXPIRY_REMOVALS_MAX {
+            self.expiry_removals = 0;
             self.raise_floors(clock_ms)?;
             self.publish_counters();
         }
@@ -544,7 +564,7 @@ impl StateMachine {
     }
 
     fn publish_tally(&self, tally: &Tally) {
-        *self.shared.counted.lock() = tally.counted(self.shared.published.load().span());
+        *self.shared.counted.lock() = tally.counted(self.shared.metadata.load().span());
     }
 
     fn publish_counters(&self) {
@@ -562,7 +582,7 @@ impl StateMachine {
     /// Raises the floor of each class of the expiry index to its first live entry. If a class has
     /// none, no later entry can be due before `clock_ms`.
     fn raise_floors(&mut self, clock_ms: u64) -> Result<()> {
-        let span = self.shared.published.load().span();
+        let span = self.shared.metadata.load().span();
         for class in ExpiryClass::ALL {
             let floor_ms = self.floors.of(class);
             let first = first_due_ms(&self.engine, span, class, floor_ms)?;

@@ -24,17 +24,17 @@ use crate::command::{
     Command, Condition, EtcdKeys, EtcdOperation, EtcdStep, EtcdTxn, Finish, Import, Item,
     Operation, SessionTag, Txn, TxnOperation, TxnStep,
 };
-use crate::decode::{Body, Decoded};
+use crate::decode::{DecodedEntry, EntryBody};
 use crate::empty_interval::EmptyInterval;
 use crate::entry::unread_record;
 use crate::foreign::is_owned;
 use crate::key_map::KeyMap;
 use crate::records::{
-    Attachment, ExpiryClass, ExpiryEntry, ExpiryFloors, LockRecord, Subject, attachment_from_key,
-    attachments_of, decode_record, lease_key,
+    Attachment, ExpiryClass, ExpiryEntry, ExpiryFloors, ExpirySubject, LockRecord,
+    attachment_from_key, attachments_of, decode_record, lease_key,
 };
 use crate::sessions::Sessions;
-use crate::working::{
+use crate::write_buffer::{
     ByteBudget, VALUE_HELD_BYTES_MAX, ValueBudget, Version, decode, detached, interval, newest_of,
 };
 use crate::{Entry, Parts, PerEntry, Result};
@@ -71,7 +71,7 @@ pub(crate) struct Prefetched {
 
 /// The settings of a range that determine which records its entries need.
 #[derive(Clone, Copy)]
-pub(crate) struct Scope {
+pub(crate) struct PrefetchScope {
     /// The key hashes that the range owns. Apply skips the records outside.
     pub span: Span,
     /// Whether the range may already split. The command that first allows it scans all leases.
@@ -133,30 +133,30 @@ impl ApplyCost {
 
 /// Entries that are decoded and checked, with the prefetched part of the state they need.
 pub struct Prepared {
-    pub(crate) decoded: PerEntry<Decoded>,
+    pub(crate) decoded: PerEntry<DecodedEntry>,
     pub(crate) known: Prefetched,
     /// The state at which the records were read.
-    pub(crate) base: ReadPoint,
+    pub(crate) start_point: ReadPoint,
     /// Whether this replica responds to the clients.
     pub(crate) responds: bool,
     engine: Arc<Engine>,
     /// The records that still have to be read from the disk.
     cold: BTreeSet<Need>,
     /// Number of batches of cold records that threads are reading, and have not yet returned to
-    /// [`Prepared::warm`].
-    parts_pending: usize,
+    /// [`PreparedEntries::warm`].
+    batches_pending: usize,
     cost: ApplyCost,
-    scope: Scope,
+    scope: PrefetchScope,
 }
 
-/// A part of the records that must be read from the disk.
-pub struct ColdPart {
+/// A batch of the records that must be read from the disk.
+pub struct ColdReads {
     engine: Arc<Engine>,
-    base: ReadPoint,
+    start_point: ReadPoint,
     needs: Vec<Need>,
-    /// Shared by all parts.
+    /// Shared by all batches.
     budgets: Arc<Budgets>,
-    scope: Scope,
+    scope: PrefetchScope,
 }
 
 /// Memory budgets for values.
@@ -174,7 +174,7 @@ impl Default for Budgets {
 }
 
 /// The records read from the disk.
-pub struct Warmed {
+pub struct ColdRecords {
     known: Prefetched,
     cost: ApplyCost,
 }
@@ -183,26 +183,26 @@ impl Prepared {
     /// Looks up in memory the records that the decoded entries need.
     pub(crate) fn new(
         engine: &Arc<Engine>,
-        base: ReadPoint,
-        (decoded, responds): (PerEntry<Decoded>, bool),
+        start_point: ReadPoint,
+        (decoded, responds): (PerEntry<DecodedEntry>, bool),
         floors: ExpiryFloors,
-        swept: &EmptyInterval,
+        known_empty: &EmptyInterval,
         (sessions, parts): (&Sessions, &Parts),
-        scope: Scope,
+        scope: PrefetchScope,
     ) -> Result<Self> {
         let budgets = Budgets::default();
-        let mut prefetcher = Prefetcher::new(engine, base, false, &budgets, scope);
-        (prefetcher.swept, prefetcher.responds) = (swept.clone(), responds);
+        let mut prefetcher = Prefetcher::new(engine, start_point, false, &budgets, scope);
+        (prefetcher.known_empty, prefetcher.responds) = (known_empty.clone(), responds);
         let envelopes = decoded.iter().filter_map(|entry| match &entry.body {
-            Body::Envelope(envelope) => Some(envelope),
-            Body::Split(_) | Body::Membership(_) | Body::Blank => None,
+            EntryBody::Envelope(envelope) => Some(envelope),
+            EntryBody::Split(_) | EntryBody::Membership(_) | EntryBody::Blank => None,
         });
         let commands = envelopes.clone().flat_map(|envelope| &envelope.commands);
         let items: usize = commands.map(|command| command.items.len()).sum();
         // All of them may name the same key.
         prefetcher.known.data.reserve(items.min(SCAN_KEYS_MAX));
         for envelope in envelopes {
-            let clock_ms = envelope.stamp_ms.max(base.clock_ms);
+            let clock_ms = envelope.stamp_ms.max(start_point.clock_ms);
             for command in &envelope.commands {
                 prefetcher.cost.reads_values |= repeats_from_history(command, sessions);
                 for operation in command.items.iter().filter_map(|item| item.operation.as_ref()) {
@@ -212,43 +212,53 @@ impl Prepared {
         }
         let Prefetcher { known, cold, cost, .. } = prefetcher;
         let engine = engine.clone();
-        let parts_pending = 0;
-        Ok(Self { decoded, known, base, responds, engine, cold, parts_pending, cost, scope })
+        let batches_pending = 0;
+        Ok(Self {
+            decoded,
+            known,
+            start_point,
+            responds,
+            engine,
+            cold,
+            batches_pending,
+            cost,
+            scope,
+        })
     }
 
-    /// Takes the reads that need the disk, in at most `parts_max` parts of about the same number of
-    /// reads. Empty if everything is in memory.
-    pub fn take_cold(&mut self, parts_max: usize) -> Vec<ColdPart> {
+    /// Takes the reads that need the disk, in at most `batches_max` batches of about the same size.
+    /// Empty if everything is in memory.
+    pub fn take_cold(&mut self, batches_max: usize) -> Vec<ColdReads> {
         if self.cold.is_empty() {
             return Vec::new();
         }
         let needs: Vec<Need> = std::mem::take(&mut self.cold).into_iter().collect();
         let budgets = Arc::<Budgets>::default();
-        let part = |needs: &[Need]| ColdPart {
+        let batch = |needs: &[Need]| ColdReads {
             engine: self.engine.clone(),
-            base: self.base,
+            start_point: self.start_point,
             needs: needs.to_vec(),
             budgets: budgets.clone(),
             scope: self.scope,
         };
-        let length = needs.len().div_ceil(parts_max.max(1)).max(1);
-        let parts: Vec<_> = needs.chunks(length).map(part).collect();
-        self.parts_pending = parts.len();
-        parts
+        let length = needs.len().div_ceil(batches_max.max(1)).max(1);
+        let batches: Vec<_> = needs.chunks(length).map(batch).collect();
+        self.batches_pending = batches.len();
+        batches
     }
 
     /// Adds the records that were read.
-    pub fn warm(&mut self, warmed: Warmed) {
-        let Warmed { known: Prefetched { data, records }, cost } = warmed;
+    pub fn warm(&mut self, warmed: ColdRecords) {
+        let ColdRecords { known: Prefetched { data, records }, cost } = warmed;
         for (key, version) in data.into_unordered() {
-            // Another part may have read this key with its value.
+            // Another batch may have read this key with its value.
             let is_better = |known: &Option<Version>| known.as_ref().is_some_and(|v| v.has_value);
             if !self.known.data.get(&key).is_some_and(is_better) {
                 self.known.data.insert(key, version);
             }
         }
         self.known.records.extend(records);
-        self.parts_pending = self.parts_pending.saturating_sub(1);
+        self.batches_pending = self.batches_pending.saturating_sub(1);
         self.cost = self.cost.and(cost);
     }
 
@@ -276,18 +286,18 @@ impl Prepared {
     /// Whether applying the entries takes long or waits for the disk: use a thread on which no
     /// other range depends.
     pub fn is_long(&self) -> bool {
-        self.cost.is_long() || self.parts_pending > 0
+        self.cost.is_long() || self.batches_pending > 0
     }
 }
 
-impl ColdPart {
+impl ColdReads {
     /// Reads the records. Waits for the disk.
     ///
     /// # Errors
     /// The engine errors of [`StateMachine::apply`](crate::StateMachine::apply).
-    pub fn read(self) -> Result<Warmed> {
+    pub fn read(self) -> Result<ColdRecords> {
         let mut prefetcher =
-            Prefetcher::new(&self.engine, self.base, true, &self.budgets, self.scope);
+            Prefetcher::new(&self.engine, self.start_point, true, &self.budgets, self.scope);
         let as_key = |need: &Need| match need {
             Need::Key(key) | Need::Value(key) => Some(key.clone()),
             _ => None,
@@ -296,7 +306,7 @@ impl ColdPart {
         for need in self.needs {
             prefetcher.need(need)?;
         }
-        Ok(Warmed { known: prefetcher.known, cost: prefetcher.cost })
+        Ok(ColdRecords { known: prefetcher.known, cost: prefetcher.cost })
     }
 }
 
@@ -318,15 +328,15 @@ fn repeats_from_history(command: &Command, sessions: &Sessions) -> bool {
 /// Looks up the records that operations need: in memory only, or also on disk if it may block.
 struct Prefetcher<'a> {
     engine: &'a Engine,
-    base: ReadPoint,
+    start_point: ReadPoint,
     may_block: bool,
     known: Prefetched,
     cold: BTreeSet<Need>,
     cost: ApplyCost,
     budgets: &'a Budgets,
     /// An interval known to be empty, which scans skip.
-    swept: EmptyInterval,
-    scope: Scope,
+    known_empty: EmptyInterval,
+    scope: PrefetchScope,
     /// Whether responses will contain the entries that operations request.
     responds: bool,
 }
@@ -334,14 +344,25 @@ struct Prefetcher<'a> {
 impl<'a> Prefetcher<'a> {
     fn new(
         engine: &'a Engine,
-        base: ReadPoint,
+        start_point: ReadPoint,
         may_block: bool,
         budgets: &'a Budgets,
-        scope: Scope,
+        scope: PrefetchScope,
     ) -> Self {
         let (known, cold, cost) = (Prefetched::default(), BTreeSet::new(), ApplyCost::default());
-        let (swept, responds) = (EmptyInterval::default(), true);
-        Self { engine, base, may_block, known, cold, cost, budgets, swept, scope, responds }
+        let (known_empty, responds) = (EmptyInterval::default(), true);
+        Self {
+            engine,
+            start_point,
+            may_block,
+            known,
+            cold,
+            cost,
+            budgets,
+            known_empty,
+            scope,
+            responds,
+        }
     }
 
     fn operation(
@@ -363,7 +384,7 @@ impl<'a> Prefetcher<'a> {
             }
             Operation::Increment(increment) => self.version(&increment.key, true),
             Operation::DeleteRange(delete) => {
-                self.interval(&self.swept.skip(&delete.start), &delete.end)
+                self.interval(&self.known_empty.scan_start(&delete.start), &delete.end)
             }
             Operation::Txn(txn) => self.txn(txn),
             Operation::Prepare(prepare) => self.txn(&prepare.share.txn),
@@ -451,7 +472,7 @@ impl<'a> Prefetcher<'a> {
             match compare.end.is_empty() {
                 _ if compare.names_lock() => self.need(Need::Lock(compare.key.clone()))?,
                 true => self.version(&compare.key, true)?,
-                false => self.interval(&self.swept.skip(&compare.key), &compare.end)?,
+                false => self.interval(&self.known_empty.scan_start(&compare.key), &compare.end)?,
             }
         }
         txn.success.iter().chain(&txn.failure).try_for_each(|step| self.step(step))
@@ -467,10 +488,10 @@ impl<'a> Prefetcher<'a> {
             Some(TxnOperation::Delete(delete)) => self.version(&delete.key, delete.return_previous),
             Some(TxnOperation::Increment(add)) => self.version(&add.key, true),
             Some(TxnOperation::Range(range)) => {
-                self.interval(&self.swept.skip(&range.start), &range.end)
+                self.interval(&self.known_empty.scan_start(&range.start), &range.end)
             }
             Some(TxnOperation::DeleteRange(delete)) => {
-                self.interval(&self.swept.skip(&delete.start), &delete.end)
+                self.interval(&self.known_empty.scan_start(&delete.start), &delete.end)
             }
             Some(TxnOperation::Txn(txn)) => self.txn(txn),
             None => Ok(()),
@@ -523,7 +544,9 @@ impl<'a> Prefetcher<'a> {
     fn etcd_keys(&mut self, keys: EtcdKeys) -> Result<()> {
         match keys {
             EtcdKeys::One(key) => self.version(&key, true),
-            EtcdKeys::Interval(start, end) => self.interval(&self.swept.skip(&start), &end),
+            EtcdKeys::Interval(start, end) => {
+                self.interval(&self.known_empty.scan_start(&start), &end)
+            }
         }
     }
 
@@ -564,9 +587,9 @@ impl<'a> Prefetcher<'a> {
 
     fn get(&self, family: Family, key: &Bytes) -> Result<Cached<Option<Record>>> {
         Ok(if self.may_block {
-            Cached::Hit(self.engine.get(family, key, self.base)?)
+            Cached::Hit(self.engine.get(family, key, self.start_point)?)
         } else {
-            self.engine.get_cached(family, key, self.base)?
+            self.engine.get_cached(family, key, self.start_point)?
         })
     }
 
@@ -574,7 +597,7 @@ impl<'a> Prefetcher<'a> {
     fn entry(&self, key: &Bytes) -> Result<Cached<Option<Entry>>> {
         let record = match self.may_block {
             true => {
-                let record = self.engine.get(Family::Data, key, self.base)?;
+                let record = self.engine.get(Family::Data, key, self.start_point)?;
                 record.map(|record| Record { value: detached(record.value), ..record })
             }
             false => match self.entry_in_memory(key)? {
@@ -587,9 +610,9 @@ impl<'a> Prefetcher<'a> {
 
     fn entry_in_memory(&self, key: &Bytes) -> Result<Cached<Option<Record>>> {
         Ok(if self.known.data.len() + self.cold.len() < RESIDENT_KEYS_MAX {
-            self.engine.get_resident(Family::Data, key, self.base, detached)?
+            self.engine.get_resident(Family::Data, key, self.start_point, detached)?
         } else {
-            self.engine.get_cached_with(Family::Data, key, self.base, detached)?
+            self.engine.get_cached_with(Family::Data, key, self.start_point, detached)?
         })
     }
 
@@ -624,7 +647,8 @@ impl<'a> Prefetcher<'a> {
         if !fits {
             self.budgets.required.exhaust();
         }
-        let keep = |entry| if fits { Version::whole(entry) } else { Version::bare(entry) };
+        let keep =
+            |entry| if fits { Version::with_value(entry) } else { Version::without_value(entry) };
         self.insert_version(key.clone(), entry.map(keep))?;
         Ok(true)
     }
@@ -633,7 +657,7 @@ impl<'a> Prefetcher<'a> {
     fn keys(&mut self, keys: Vec<Bytes>) -> Result<()> {
         let held = &self.budgets.held;
         let keep = |entry| held.keep(entry);
-        for (key, version) in newest_of(self.engine, keys, self.base, None, keep)? {
+        for (key, version) in newest_of(self.engine, keys, self.start_point, None, keep)? {
             self.insert_version(key, version)?;
         }
         Ok(())
@@ -643,7 +667,13 @@ impl<'a> Prefetcher<'a> {
     /// an earlier entry may need the whole version; apply finds their blocks in the cache.
     fn keys_to_delete(&mut self, mut keys: Vec<Bytes>) -> Result<bool> {
         keys.retain(|key| !self.known.data.contains_key(key));
-        let found = newest_of(self.engine, keys, self.base, Some(unread_record), Version::bare)?;
+        let found = newest_of(
+            self.engine,
+            keys,
+            self.start_point,
+            Some(unread_record),
+            Version::without_value,
+        )?;
         for (key, version) in found {
             match version {
                 Some(version) if version.entry.is_unread() => self.cost.reads_values = true,
@@ -700,7 +730,8 @@ impl<'a> Prefetcher<'a> {
         let (first, last) = attachments_of(id);
         let bounds = (Bound::Included(first), Bound::Excluded(last));
         let mut keys = Vec::new();
-        for found in self.engine.scan(Family::Lease, bounds, self.base, false)?.take(SCAN_KEYS_MAX)
+        for found in
+            self.engine.scan(Family::Lease, bounds, self.start_point, false)?.take(SCAN_KEYS_MAX)
         {
             match attachment_from_key(&found?.0)? {
                 Attachment::Key(key) => keys.push(key),
@@ -713,7 +744,8 @@ impl<'a> Prefetcher<'a> {
 
     /// Scans an interval only to bring its blocks into the cache; apply scans it again.
     fn warm_interval(&mut self, start: &Bytes, end: &Bytes) -> Result<bool> {
-        let mut scan = self.engine.scan(Family::Data, interval(start, end), self.base, false)?;
+        let mut scan =
+            self.engine.scan(Family::Data, interval(start, end), self.start_point, false)?;
         let mut bytes = 0;
         for found in scan.by_ref().take(SCAN_KEYS_MAX) {
             let (key, record) = found?;
@@ -747,7 +779,7 @@ impl<'a> Prefetcher<'a> {
         let bounds = (Bound::Included(first), Bound::Excluded(last));
         let mut counted = Vec::new();
         let mut examined = 0;
-        for found in self.engine.scan(Family::Expiry, bounds, self.base, false)? {
+        for found in self.engine.scan(Family::Expiry, bounds, self.start_point, false)? {
             let (key, record) = found?;
             if !is_owned(self.scope.span, Family::Expiry, &key) {
                 // Apply reads through them too, however many there are.
@@ -755,18 +787,18 @@ impl<'a> Prefetcher<'a> {
                 continue;
             }
             match ExpiryEntry::from_key(&key)?.subject {
-                Subject::Key(key) => {
+                ExpirySubject::Key(key) => {
                     self.lease_of(ExpiryEntry::lease(&record.value)?.0)?;
                     if self.scope.counts {
                         counted.push(key);
                     }
                 }
-                Subject::Lock(name) => drop(self.lock(&name)?),
-                Subject::Lease(id) => {
+                ExpirySubject::Lock(name) => drop(self.lock(&name)?),
+                ExpirySubject::Lease(id) => {
                     self.lease(id)?;
                     self.attached(id)?;
                 }
-                Subject::Session(_) => {}
+                ExpirySubject::Session(_) => {}
             }
             examined += 1;
             if examined > entries_max {

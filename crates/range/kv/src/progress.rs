@@ -6,8 +6,8 @@
 //! are flushed.
 //!
 //! A *read point* identifies a state of the engine by its revision, log index and the replicated
-//! clock of the *range* (shard). A range starts at revision 1, to which `at_least_one` raises the
-//! read point of an empty engine. `Applied` combines a log position, a membership and a read point.
+//! clock of the *range* (shard). A range starts at revision 1, although an empty engine is at 0.
+//! `Applied` combines a log position, a membership and a read point.
 
 use std::collections::VecDeque;
 
@@ -46,7 +46,7 @@ impl Progress {
         let point = engine.read_point();
         // `Meta` is the column family of the state machine's own records.
         let get = |key: &Bytes| Ok::<_, crate::Error>(engine.get(Family::Meta, key, point)?);
-        let mut applied = Applied { point: at_least_one(point), ..Applied::default() };
+        let mut applied = Applied { point: with_first_revision(point), ..Applied::default() };
         let mut lag_ms = None;
         let mut tally = Tally::default();
         if let Some(record) = get(&APPLIED)? {
@@ -167,7 +167,7 @@ pub(crate) fn membership_record(position: LogPosition, membership: &Bytes) -> By
 }
 
 /// Raises the revision to at least 1, a range's revision before anything is applied.
-pub(crate) fn at_least_one(point: ReadPoint) -> ReadPoint {
+pub(crate) fn with_first_revision(point: ReadPoint) -> ReadPoint {
     ReadPoint { revision: point.revision.max(Revision(1)), ..point }
 }
 

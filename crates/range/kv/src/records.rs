@@ -20,13 +20,13 @@
 //! meta     "membership"                           MembershipRecord
 //! meta     "truth"                                `command::Configure`
 //! meta     "compacted"                            CompactedRecord
-//! meta     "marks"                                MarksRecord
+//! meta     "marks"                                RevisionSamplesRecord
 //! meta     "deletions"                            `DeletionTimesRecord`: absent before the first
 //! meta     "backup"                               `BackupState`: absent before the first change
 //! meta     "split"                                SplitRecord: absent before the first split
-//! meta     "loose"                                LooseRecord: absent while nothing is loose
-//! meta     "runs"                                 `Runs`: absent before a change of the leader
-//! meta     "part/" ‖ attempt 8                    `TxnPart`
+//! meta     "loose"                                SplitHazardsRecord: absent while there are none
+//! meta     "runs"                                 `LeaderRuns`: absent before a change of leader
+//! meta     "part/" ‖ attempt 8                    `PreparedPart`
 //! meta     "decision/" ‖ attempt 8                `Decision`
 //! meta     "etcd/alarms"                          AlarmsRecord
 //! meta     "etcd/auth"                            AuthRecord: absent before the first change
@@ -61,16 +61,16 @@ pub(crate) const RANGE_CONFIG: Bytes = Bytes::from_static(b"truth");
 /// `meta`: the compacted revision.
 pub(crate) const COMPACTED: Bytes = Bytes::from_static(b"compacted");
 /// `meta`: samples of the revision at past times, for the compaction of history.
-pub(crate) const MARKS: Bytes = Bytes::from_static(b"marks");
+pub(crate) const REVISION_SAMPLES: Bytes = Bytes::from_static(b"marks");
 /// `meta`: the approximate wall times of the revisions that deleted keys.
 pub(crate) const DELETIONS: Bytes = Bytes::from_static(b"deletions");
 /// `meta`: the revisions that are retained for backups, and the state of a restore.
 pub(crate) const BACKUP: Bytes = Bytes::from_static(b"backup");
 /// `meta`: the split that created the range, and its own latest split.
 pub(crate) const SPLIT: Bytes = Bytes::from_static(b"split");
-/// `meta`: a summary of what is *loose*: keys and locks whose hash differs from that of their
-/// lease, and transactions on keys with different hashes. A split could separate these.
-pub(crate) const LOOSE: Bytes = Bytes::from_static(b"loose");
+/// `meta`: a summary of what a split could break: keys and locks whose hash differs from that of
+/// their lease, and transactions on keys with different hashes.
+pub(crate) const SPLIT_HAZARDS: Bytes = Bytes::from_static(b"loose");
 /// `meta`: the latest *runs*, each the consecutive log entries of one leader in one term. They
 /// expose a replica whose committed history has diverged.
 pub(crate) const RUNS: Bytes = Bytes::from_static(b"runs");
@@ -195,9 +195,9 @@ pub(crate) struct CompactedRecord {
 
 /// The revisions that were current at certain range times, ascending.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct MarksRecord {
+pub(crate) struct RevisionSamplesRecord {
     #[prost(message, repeated, tag = "1")]
-    pub marks: Vec<RevisionSample>,
+    pub revision_samples: Vec<RevisionSample>,
 }
 
 /// At range time `clock_ms` the revision was `revision`; every later revision was made
@@ -221,12 +221,12 @@ pub(crate) struct SplitRecord {
     pub index: u64,
     /// Present if it is a child itself.
     #[prost(message, optional, tag = "3")]
-    pub birth: Option<BirthRecord>,
+    pub birth: Option<SplitOriginRecord>,
 }
 
 /// The split that created a range.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub(crate) struct BirthRecord {
+pub(crate) struct SplitOriginRecord {
     #[prost(uint64, tag = "1")]
     pub parent: u64,
     #[prost(uint64, tag = "2")]
@@ -235,9 +235,9 @@ pub(crate) struct BirthRecord {
     pub clock_ms: u64,
 }
 
-/// Loose attachments and transactions; see `loose.rs`.
+/// The attachments and transactions that a split could break; see `split_hazards.rs`.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct LooseRecord {
+pub(crate) struct SplitHazardsRecord {
     /// One for each eighth of the ring.
     #[prost(uint64, repeated, tag = "1")]
     pub within: Vec<u64>,
@@ -516,7 +516,7 @@ pub(crate) struct StoredResult {
 
 /// The subject of an entry in the expiry index.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Subject {
+pub(crate) enum ExpirySubject {
     Key(Bytes),
     Lease(LeaseId),
     Lock(Bytes),
@@ -587,17 +587,17 @@ impl ExpiryFloors {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ExpiryEntry {
     pub at_ms: u64,
-    pub subject: Subject,
+    pub subject: ExpirySubject,
 }
 
 impl ExpiryEntry {
-    pub fn new(at_ms: u64, subject: Subject) -> Self {
+    pub fn new(at_ms: u64, subject: ExpirySubject) -> Self {
         Self { at_ms, subject }
     }
 
     /// The class it is scanned with.
     pub fn class(&self) -> ExpiryClass {
-        if matches!(self.subject, Subject::Key(_)) {
+        if matches!(self.subject, ExpirySubject::Key(_)) {
             ExpiryClass::Keys
         } else {
             ExpiryClass::Urgent
@@ -623,13 +623,13 @@ impl ExpiryEntry {
         let number;
         let id;
         let (kind, subject): (u8, &[u8]) = match &self.subject {
-            Subject::Key(key) => (1, key),
-            Subject::Lease(lease) => {
+            ExpirySubject::Key(key) => (1, key),
+            ExpirySubject::Lease(lease) => {
                 number = lease.0.to_be_bytes();
                 (2, &number)
             }
-            Subject::Lock(name) => (3, name),
-            Subject::Session(client) => {
+            ExpirySubject::Lock(name) => (3, name),
+            ExpirySubject::Session(client) => {
                 id = client.to_bytes();
                 (4, &id)
             }
@@ -661,12 +661,12 @@ impl ExpiryEntry {
         let kind = *key.get(9).ok_or(BAD)?;
         let rest = key.slice(10..);
         let subject = match kind {
-            1 => Subject::Key(rest),
-            2 => Subject::Lease(LeaseId(u64::from_be_bytes(
+            1 => ExpirySubject::Key(rest),
+            2 => ExpirySubject::Lease(LeaseId(u64::from_be_bytes(
                 rest.as_ref().try_into().map_err(|_| BAD)?,
             ))),
-            3 => Subject::Lock(rest),
-            4 => Subject::Session(ClientId::from_bytes(&rest).ok_or(BAD)?),
+            3 => ExpirySubject::Lock(rest),
+            4 => ExpirySubject::Session(ClientId::from_bytes(&rest).ok_or(BAD)?),
             _ => return Err(BAD),
         };
         let due = Self { at_ms, subject };
@@ -767,10 +767,13 @@ mod tests {
 
     #[test]
     fn expiry_keys_sort_by_class_and_time_and_come_back() {
-        let urgent =
-            [Subject::Lease(LeaseId(7)), Subject::Lock("l".into()), Subject::Session(ClientId(9))];
+        let urgent = [
+            ExpirySubject::Lease(LeaseId(7)),
+            ExpirySubject::Lock("l".into()),
+            ExpirySubject::Session(ClientId(9)),
+        ];
         let mut last = Bytes::new();
-        for subjects in [urgent.as_slice(), &[Subject::Key("k".into())]] {
+        for subjects in [urgent.as_slice(), &[ExpirySubject::Key("k".into())]] {
             for at_ms in [0, 1, 255, 256, u64::MAX] {
                 for subject in subjects {
                     let due = ExpiryEntry::new(at_ms, subject.clone());

@@ -34,8 +34,8 @@ pub struct Run {
     /// The index of its first entry.
     #[prost(uint64, tag = "3")]
     pub first_index: u64,
-    /// A hash of the stamp of its first command ([`Run::fingerprint_of`]); 0 if that is unknown, or
-    /// has yet to come.
+    /// A hash of the stamp of its first command ([`LeaderRun::fingerprint_of`]); 0 if that is
+    /// unknown, or has yet to come.
     #[prost(fixed64, tag = "4")]
     pub fingerprint: u64,
 }
@@ -57,12 +57,12 @@ impl Run {
 
 /// The runs, oldest first. They are stored in this form.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Runs {
+pub(crate) struct LeaderRuns {
     #[prost(message, repeated, tag = "1")]
     pub runs: Vec<Run>,
 }
 
-impl Runs {
+impl LeaderRuns {
     /// Returns the runs after the entry at `position`, if it changes them. The entry follows
     /// `previous`; `stamp` is its range time and lag, if it has commands.
     pub fn after(

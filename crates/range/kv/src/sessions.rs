@@ -18,7 +18,8 @@
 //! Must never know: how an outcome is rebuilt from a stored result.
 //! Invariants:
 //! * A session that has ended, or was never opened, has no results and accepts no operation.
-//! * The ID of an ended session is refused for [`ENDED_KEPT`], longer than any request lives.
+//! * The ID of an ended session is refused for [`ENDED_ID_RETENTION`], longer than any request
+//!   lives.
 //! * No result is stored that would take the table beyond [`SESSION_TABLE_BYTES_MAX`], which newer
 //!   apply versions (versions of the command semantics) multiply by a fixed factor.
 //! * The table after loading equals the table that was written.
@@ -41,15 +42,16 @@ use smallvec::SmallVec;
 use crate::arena::Arena;
 use crate::command::{SPLIT_LIMITS_APPLY_VERSION, SPLITS_APPLY_VERSION, Vote};
 use crate::records::{
-    ChunkRecord, ExpiryEntry, ResultRecord, SessionRecord, StoredResult, Subject, VotesRecord,
-    chunk_key, decode_record, encode_chunk, encode_record_in, session_from_key, session_key,
+    ChunkRecord, ExpiryEntry, ExpirySubject, ResultRecord, SessionRecord, StoredResult,
+    VotesRecord, chunk_key, decode_record, encode_chunk, encode_record_in, session_from_key,
+    session_key,
 };
-use crate::working::Working;
+use crate::write_buffer::WriteBuffer;
 use crate::{Refusal, Result};
 
 /// Range time for which the id of an ended session is refused: no request that was sent while the
 /// session was open can be appended later.
-const ENDED_KEPT: Duration = Duration::from_secs(300);
+const ENDED_ID_RETENTION: Duration = Duration::from_secs(300);
 /// Maximum size of a range's session table in bytes (64 MiB). Beyond it no operation is executed
 /// in sessions; watermarks still rise, so that the table recovers by itself.
 pub const SESSION_TABLE_BYTES_MAX: u64 = 64 << 20;
@@ -72,9 +74,9 @@ const _: () = assert!(
     SESSIONS_PER_RANGE_MAX as u64 * SESSION_BYTES < SESSION_TABLE_BYTES_MAX,
     "a full table without answers is within its budget"
 );
-const _: () = assert!(ENDED_KEPT.as_secs() >= 2 * REQUEST_DEADLINE_MAX.as_secs());
+const _: () = assert!(ENDED_ID_RETENTION.as_secs() >= 2 * REQUEST_DEADLINE_MAX.as_secs());
 // A new child may open a session of its parent, and must not reopen one that has ended in it.
-const _: () = assert!(ENDED_KEPT.as_secs() >= crate::lineage::YOUNG_PERIOD.as_secs());
+const _: () = assert!(ENDED_ID_RETENTION.as_secs() >= crate::lineage::YOUNG_PERIOD.as_secs());
 
 /// Range time after which an idle session ends, milliseconds.
 pub(crate) fn idle_max_ms() -> u64 {
@@ -82,7 +84,7 @@ pub(crate) fn idle_max_ms() -> u64 {
     holdfast_env::squeezed!("session idle", SESSION_IDLE_MAX.as_secs() * 1_000, 5_000)
 }
 
-const ENDED_KEPT_MS: u64 = ENDED_KEPT.as_secs() * 1_000;
+const ENDED_ID_RETENTION_MS: u64 = ENDED_ID_RETENTION.as_secs() * 1_000;
 
 /// All sessions of a range.
 #[derive(Default)]
@@ -127,7 +129,7 @@ impl CachedResult {
 }
 
 /// The table's decision about an operation.
-pub(crate) enum Verdict {
+pub(crate) enum DedupResult {
     /// It has not been executed: execute it, then call [`Sessions::store_result`].
     Execute,
     /// It is a retry: return the stored result.
@@ -216,7 +218,7 @@ impl Sessions {
         range: RangeId,
         client: ClientId,
         user: Option<&Bytes>,
-        work: &mut Working<'_>,
+        buffer: &mut WriteBuffer<'_>,
     ) -> std::result::Result<(), Refusal> {
         let is_closed = self.table.get(&client).is_some_and(|session| session.record.ended);
         // `defect!` is true only if a test enables a seeded bug, in which opening an existing
@@ -224,18 +226,19 @@ impl Sessions {
         let reopens = defect!(SESSION_OPENED_ANEW) && !is_closed
             || defect!(CLOSED_SESSION_REOPENED) && is_closed;
         if self.table.contains_key(&client) && !reopens {
-            return self.touch(client, user, 0, work);
+            return self.touch(client, user, 0, buffer);
         }
         let limit = self.scaled(SESSIONS_PER_RANGE_MAX as u64);
         if self.len() >= limit {
             return Err(Refusal::SessionTableFull { limit });
         }
-        let indexed_ms = work.clock_ms.saturating_add(idle_max_ms());
-        work.index(&ExpiryEntry::new(indexed_ms, Subject::Session(client)), LeaseId(0));
+        let indexed_ms = buffer.clock_ms.saturating_add(idle_max_ms());
+        buffer
+            .add_expiry(&ExpiryEntry::new(indexed_ms, ExpirySubject::Session(client)), LeaseId(0));
         let record = SessionRecord {
             user: user.cloned(),
             watermark: 0,
-            active_at_ms: work.clock_ms,
+            active_at_ms: buffer.clock_ms,
             indexed_ms,
             ended: false,
             range: if self.apply_version >= SPLITS_APPLY_VERSION { range.0 } else { 0 },
@@ -260,9 +263,9 @@ impl Sessions {
         range: RangeId,
         client: ClientId,
         user: Option<&Bytes>,
-        work: &mut Working<'_>,
+        buffer: &mut WriteBuffer<'_>,
     ) -> std::result::Result<(), Refusal> {
-        self.touch(client, user, 0, work)?;
+        self.touch(client, user, 0, buffer)?;
         self.table.entry(client).and_modify(|session| session.record.range = range.0);
         Ok(())
     }
@@ -273,7 +276,7 @@ impl Sessions {
         client: ClientId,
         user: Option<&Bytes>,
         watermark: u64,
-        work: &mut Working<'_>,
+        buffer: &mut WriteBuffer<'_>,
     ) -> std::result::Result<(), Refusal> {
         let session = self.table.get_mut(&client).ok_or(Refusal::SessionExpired)?;
         if session.record.ended {
@@ -282,26 +285,26 @@ impl Sessions {
         if !session.belongs_to(user) {
             return Err(Refusal::SessionOwner);
         }
-        if session.is_idle(work.clock_ms) {
-            self.end(client, work);
+        if session.is_idle(buffer.clock_ms) {
+            self.end(client, buffer);
             return Err(Refusal::SessionExpired);
         }
-        session.record.active_at_ms = work.clock_ms;
+        session.record.active_at_ms = buffer.clock_ms;
         if watermark > session.record.watermark {
             session.record.watermark = watermark;
-            self.results -= session.discard(client, ..watermark, &mut self.votes, work);
+            self.results -= session.discard(client, ..watermark, &mut self.votes, buffer);
         }
         self.dirty.push(client);
         Ok(())
     }
 
     /// Decides whether an operation of an open session must be executed.
-    pub fn verdict(
+    pub fn deduplicate(
         &self,
         client: ClientId,
         seq: u64,
         payload: u64,
-    ) -> std::result::Result<Verdict, Refusal> {
+    ) -> std::result::Result<DedupResult, Refusal> {
         let session = self.table.get(&client).ok_or(Refusal::SessionExpired)?;
         let watermark = session.record.watermark;
         if seq < watermark {
@@ -311,7 +314,7 @@ impl Sessions {
         let bytes_max = self.scaled(SESSION_TABLE_BYTES_MAX);
         let known = session.results.get(&seq);
         match known.filter(|_| !defect!(RETRY_APPLIED_AGAIN)) {
-            Some(cached) if cached.payload == payload => Ok(Verdict::Duplicate(cached.clone())),
+            Some(cached) if cached.payload == payload => Ok(DedupResult::Duplicate(cached.clone())),
             Some(_) => Err(Refusal::SessionPayload),
             None if session.results.len() as u64 >= results_max => {
                 Err(Refusal::SessionUnanswered { limit: results_max })
@@ -319,7 +322,7 @@ impl Sessions {
             None if self.bytes() + RESULT_BYTES > bytes_max => {
                 Err(Refusal::SessionMemory { limit: bytes_max })
             }
-            None => Ok(Verdict::Execute),
+            None => Ok(DedupResult::Execute),
         }
     }
 
@@ -367,72 +370,76 @@ impl Sessions {
         &mut self,
         client: ClientId,
         user: Option<&Bytes>,
-        work: &mut Working<'_>,
+        buffer: &mut WriteBuffer<'_>,
     ) -> std::result::Result<(), Refusal> {
         let session = self.table.get(&client).ok_or(Refusal::SessionExpired)?;
         if !session.belongs_to(user) {
             return Err(Refusal::SessionOwner);
         }
         if !session.record.ended {
-            self.end(client, work);
+            self.end(client, buffer);
         }
         Ok(())
     }
 
     /// Handles a session that is due in the expiry index: ends it, removes it, or indexes it again.
-    pub fn due(&mut self, client: ClientId, work: &mut Working<'_>) {
+    pub fn due(&mut self, client: ClientId, buffer: &mut WriteBuffer<'_>) {
         let Some(session) = self.table.get_mut(&client) else { return };
         if session.record.ended {
             self.table.remove(&client);
             self.dirty.push(client);
-        } else if session.is_idle(work.clock_ms) {
+        } else if session.is_idle(buffer.clock_ms) {
             holdfast_env::sometimes!(SESSION_ENDED_IDLE);
-            self.end(client, work);
+            self.end(client, buffer);
         } else {
-            session.index(client, session.record.active_at_ms.saturating_add(idle_max_ms()), work);
+            session.index(
+                client,
+                session.record.active_at_ms.saturating_add(idle_max_ms()),
+                buffer,
+            );
             self.dirty.push(client);
         }
     }
 
     /// Ends a session: removes its results; its id stays refused for a while.
-    fn end(&mut self, client: ClientId, work: &mut Working<'_>) {
+    fn end(&mut self, client: ClientId, buffer: &mut WriteBuffer<'_>) {
         let Some(session) = self.table.get_mut(&client) else { return };
         self.results -= match self.apply_version {
             // This keeps a result with the number 2^64 - 1, as earlier releases do. Replicas must
             // not differ in that.
-            0 | 1 => session.discard(client, ..u64::MAX, &mut self.votes, work),
-            _ => session.discard(client, .., &mut self.votes, work),
+            0 | 1 => session.discard(client, ..u64::MAX, &mut self.votes, buffer),
+            _ => session.discard(client, .., &mut self.votes, buffer),
         };
         if session.results.is_empty() {
             // Empty maps keep a kilobyte, and the session stays for minutes.
             (session.results, session.chunks) = Default::default();
         }
         session.record.ended = true;
-        session.index(client, work.clock_ms.saturating_add(ENDED_KEPT_MS), work);
+        session.index(client, buffer.clock_ms.saturating_add(ENDED_ID_RETENTION_MS), buffer);
         self.dirty.push(client);
     }
 
-    /// Writes all changes to `work`.
-    pub fn store(&mut self, work: &mut Working<'_>) {
+    /// Writes all changes to `buffer`.
+    pub fn store(&mut self, buffer: &mut WriteBuffer<'_>) {
         // The sort is stable, so the results of a chunk stay in their order.
         self.unstored.sort_by_key(|(chunk, _)| *chunk);
         for results in self.unstored.chunk_by(|a, b| a.0 == b.0) {
             let Some(&((client, index), _)) = results.first() else { continue };
             let is_live = self.table.get(&client).is_some_and(|s| s.chunks.contains_key(&index));
             if is_live && !defect!(SESSION_ANSWERS_NOT_STORED) {
-                let key = chunk_key(&mut work.arena, client, index);
-                let chunk = encode_chunk(&mut work.arena, results.iter().map(|(_, one)| one));
-                work.set(Family::Session, key, Some(chunk));
+                let key = chunk_key(&mut buffer.arena, client, index);
+                let chunk = encode_chunk(&mut buffer.arena, results.iter().map(|(_, one)| one));
+                buffer.set(Family::Session, key, Some(chunk));
             }
         }
         self.unstored = SmallVec::new();
         self.dirty.sort_unstable();
         self.dirty.dedup();
         for client in std::mem::take(&mut self.dirty) {
-            let key = session_key(&mut work.arena, client);
+            let key = session_key(&mut buffer.arena, client);
             let record =
-                self.table.get(&client).map(|one| encode_record_in(&mut work.arena, &one.record));
-            work.set(Family::Session, key, record);
+                self.table.get(&client).map(|one| encode_record_in(&mut buffer.arena, &one.record));
+            buffer.set(Family::Session, key, record);
         }
     }
 }
@@ -449,10 +456,13 @@ impl Session {
     }
 
     /// Moves the session's entry in the expiry index.
-    fn index(&mut self, client: ClientId, at_ms: u64, work: &mut Working<'_>) {
-        work.unindex(&ExpiryEntry::new(self.record.indexed_ms, Subject::Session(client)));
+    fn index(&mut self, client: ClientId, at_ms: u64, buffer: &mut WriteBuffer<'_>) {
+        buffer.remove_expiry(&ExpiryEntry::new(
+            self.record.indexed_ms,
+            ExpirySubject::Session(client),
+        ));
         self.record.indexed_ms = at_ms;
-        work.index(&ExpiryEntry::new(at_ms, Subject::Session(client)), LeaseId(0));
+        buffer.add_expiry(&ExpiryEntry::new(at_ms, ExpirySubject::Session(client)), LeaseId(0));
     }
 
     /// Discards the results of `seqs`, which has no lower bound, and the chunks left without
@@ -462,7 +472,7 @@ impl Session {
         client: ClientId,
         seqs: impl RangeBounds<u64>,
         votes: &mut u64,
-        work: &mut Working<'_>,
+        buffer: &mut WriteBuffer<'_>,
     ) -> u64 {
         let before = self.results.len();
         while let Some(first) = self.results.first_entry().filter(|e| seqs.contains(e.key())) {
@@ -473,9 +483,9 @@ impl Session {
             if *left == 0 {
                 self.chunks.remove(&index);
                 // Chunks of the entries being applied are not stored yet, and need no tombstone.
-                if work.is_stored(index) {
-                    let key = chunk_key(&mut work.arena, client, index);
-                    work.set(Family::Session, key, None);
+                if buffer.is_stored(index) {
+                    let key = chunk_key(&mut buffer.arena, client, index);
+                    buffer.set(Family::Session, key, None);
                 }
             }
         }
@@ -494,17 +504,17 @@ mod tests {
         sessions.table.insert(client, Session::default());
         let result = StoredResult { revision: 7, ..StoredResult::default() };
         sessions.store_result(client, 1, ResultRecord { seq: 1, payload: 9, result, votes: None });
-        assert!(matches!(sessions.verdict(client, 2, 9), Ok(Verdict::Execute)));
+        assert!(matches!(sessions.deduplicate(client, 2, 9), Ok(DedupResult::Execute)));
         let room = (SESSION_TABLE_BYTES_MAX - SESSION_BYTES) / RESULT_BYTES;
         sessions.results = room - 1;
-        assert!(matches!(sessions.verdict(client, 2, 9), Ok(Verdict::Execute)));
+        assert!(matches!(sessions.deduplicate(client, 2, 9), Ok(DedupResult::Execute)));
         assert!(sessions.record_of(&[]).is_ok() && sessions.record_of(&[Vote::default()]).is_err());
         sessions.results = room;
         let refused = Refusal::SessionMemory { limit: SESSION_TABLE_BYTES_MAX };
-        assert!(matches!(sessions.verdict(client, 2, 9), Err(refusal) if refusal == refused));
-        let retried = sessions.verdict(client, 1, 9);
-        assert!(matches!(retried, Ok(Verdict::Duplicate(cached)) if cached.result == result));
+        assert!(matches!(sessions.deduplicate(client, 2, 9), Err(refusal) if refusal == refused));
+        let retried = sessions.deduplicate(client, 1, 9);
+        assert!(matches!(retried, Ok(DedupResult::Duplicate(cached)) if cached.result == result));
         sessions.apply_version = SPLIT_LIMITS_APPLY_VERSION;
-        assert!(matches!(sessions.verdict(client, 2, 9), Ok(Verdict::Execute)));
+        assert!(matches!(sessions.deduplicate(client, 2, 9), Ok(DedupResult::Execute)));
     }
 }

@@ -21,7 +21,7 @@ use holdfast_env::defect;
 use holdfast_model::{Span, position};
 
 use crate::LiveData;
-use crate::apply::Half;
+use crate::apply::SplitHalf;
 use crate::records::AppliedRecord;
 
 /// Arcs of a fresh count, which last for three splits. Every applied batch stores all of them.
@@ -29,7 +29,7 @@ pub(crate) const ARCS: usize = 8;
 
 /// The size of the live data in a span, as a replica has counted it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Counted {
+pub struct LiveDataSize {
     /// The span of the range at that moment.
     pub span: Span,
     pub live: LiveData,
@@ -50,12 +50,12 @@ pub enum Precision {
 
 /// A size, or a change of one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Sum {
+pub(crate) struct SignedSize {
     keys: i64,
     bytes: i64,
 }
 
-impl Sum {
+impl SignedSize {
     /// The change by a key that is added with a record of `record_bytes`.
     pub fn added(key: &[u8], record_bytes: usize) -> Self {
         Self::of(LiveData { keys: 1, bytes: (key.len() + record_bytes) as u64 })
@@ -84,16 +84,16 @@ impl Sum {
 
 /// One sum for each of the equal arcs of a span; none if nothing is counted.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Arcs(Vec<Sum>);
+pub(crate) struct ArcSizes(Vec<SignedSize>);
 
-impl Arcs {
+impl ArcSizes {
     pub fn new(count: usize) -> Self {
         assert!(count.is_power_of_two(), "splits can halve the arcs");
-        Self(vec![Sum::default(); count])
+        Self(vec![SignedSize::default(); count])
     }
 
     /// Adds `change` to the arc of `key`, unless that is outside `span`. Cost: at most one hash.
-    pub fn add(&mut self, span: Span, key: &[u8], change: Sum) {
+    pub fn add(&mut self, span: Span, key: &[u8], change: SignedSize) {
         let index = match self.0.len() {
             0 => return,
             1 if span == Span::ALL => 0,
@@ -108,18 +108,18 @@ impl Arcs {
     }
 
     fn total(&self) -> Option<LiveData> {
-        self.0.iter().copied().reduce(Sum::and).map(Sum::live)
+        self.0.iter().copied().reduce(SignedSize::and).map(SignedSize::live)
     }
 }
 
 /// The size of the live data, as far as the state machine knows it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tally {
-    sizes: Arcs,
+    sizes: ArcSizes,
     /// Whether `sizes` goes back to half of a total, and so is not exact.
     is_estimate: bool,
     /// The ID of the scan that is counting the keys, and the changes since it began.
-    begun: Option<(u64, Arcs)>,
+    begun: Option<(u64, ArcSizes)>,
 }
 
 impl Tally {
@@ -131,7 +131,7 @@ impl Tally {
             record.live.as_slice()
         };
         Self {
-            sizes: Arcs(sizes.iter().copied().map(Sum::of).collect()),
+            sizes: ArcSizes(sizes.iter().copied().map(SignedSize::of).collect()),
             is_estimate: record.live.is_none(),
             begun: None,
         }
@@ -142,7 +142,7 @@ impl Tally {
     pub fn store(&self, record: &mut AppliedRecord, may_have_arcs: bool) {
         record.live = if self.is_estimate { None } else { self.sizes.total() };
         if may_have_arcs && self.precision() != Precision::Total {
-            record.live_arcs = self.sizes.0.iter().copied().map(Sum::live).collect();
+            record.live_arcs = self.sizes.0.iter().copied().map(SignedSize::live).collect();
         }
     }
 
@@ -152,8 +152,8 @@ impl Tally {
     }
 
     /// Returns the count of a range with `span`, if there is one.
-    pub fn counted(&self, span: Span) -> Option<Counted> {
-        Some(Counted { span, live: self.sizes.total()?, precision: self.precision() })
+    pub fn counted(&self, span: Span) -> Option<LiveDataSize> {
+        Some(LiveDataSize { span, live: self.sizes.total()?, precision: self.precision() })
     }
 
     fn precision(&self) -> Precision {
@@ -165,7 +165,7 @@ impl Tally {
     }
 
     /// Counts a change of `key` in a range with `span`.
-    pub fn add(&mut self, span: Span, key: &[u8], change: Sum) {
+    pub fn add(&mut self, span: Span, key: &[u8], change: SignedSize) {
         self.sizes.add(span, key, change);
         if let Some((_, changes)) = &mut self.begun {
             changes.add(span, key, change);
@@ -174,32 +174,38 @@ impl Tally {
 
     /// Starts the scan with the ID `number`, and abandons any other.
     pub fn begin(&mut self, number: u64, arcs: usize) {
-        self.begun = Some((number, Arcs::new(arcs)));
+        self.begun = Some((number, ArcSizes::new(arcs)));
     }
 
     /// Installs the result of the scan with the ID `number`, unless it was abandoned.
-    pub fn end(&mut self, number: u64, found: &Arcs) {
+    pub fn end(&mut self, number: u64, found: &ArcSizes) {
         if let Some((_, changes)) = self.begun.take_if(|(begun, _)| *begun == number) {
             let sums = found.0.iter().zip(changes.0).map(|(found, change)| found.and(change));
-            self.sizes = Arcs(sums.collect());
+            self.sizes = ArcSizes(sums.collect());
             self.is_estimate = false;
         }
     }
 
     /// Returns the tally of one half after a split. A scan in progress is abandoned.
-    pub fn of_half(&self, half: Half) -> Self {
+    pub fn of_half(&self, half: SplitHalf) -> Self {
         let (lower, upper) = self.sizes.0.split_at(self.sizes.0.len() / 2);
         let sizes = match (self.sizes.0.as_slice(), half) {
             // `defect!` is true only if a test enables a seeded bug, in which both halves of a
             // split report the whole size.
             (all, _) if defect!(HALVES_COUNT_DOUBLE) => all.to_vec(),
-            (&[Sum { keys, bytes }], Half::Parent) => {
-                vec![Sum { keys: keys - keys / 2, bytes: bytes - bytes / 2 }]
+            (&[SignedSize { keys, bytes }], SplitHalf::Parent) => {
+                vec![SignedSize { keys: keys - keys / 2, bytes: bytes - bytes / 2 }]
             }
-            (&[Sum { keys, bytes }], Half::Child) => vec![Sum { keys: keys / 2, bytes: bytes / 2 }],
-            (_, Half::Parent) => lower.to_vec(),
-            (_, Half::Child) => upper.to_vec(),
+            (&[SignedSize { keys, bytes }], SplitHalf::Child) => {
+                vec![SignedSize { keys: keys / 2, bytes: bytes / 2 }]
+            }
+            (_, SplitHalf::Parent) => lower.to_vec(),
+            (_, SplitHalf::Child) => upper.to_vec(),
         };
-        Self { sizes: Arcs(sizes), is_estimate: self.precision() < Precision::Halves, begun: None }
+        Self {
+            sizes: ArcSizes(sizes),
+            is_estimate: self.precision() < Precision::Halves,
+            begun: None,
+        }
     }
 }

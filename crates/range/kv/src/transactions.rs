@@ -8,14 +8,14 @@
 //!
 //! Example: a transfer from `alice` in range 1, the home, to `bob` in range 2 takes four log
 //! commands.
-//! 1. `Prepare`: range 2 tries both branches of its share, and stores the share as a *part*. The
-//!    part holds a *claim* (a lock) on `bob`. Leases can be claimed too.
+//! 1. `Prepare`: range 2 does a dry run of both branches, and stores its share as a prepared
+//!    *part*. The part holds a *claim* (a lock) on `bob`. Leases can be claimed too.
 //! 2. `Decide`: range 1 runs its own share, and stores a *decision*, the commit record.
 //! 3. `Finish`: range 2 runs the chosen branch, and deletes the part.
 //! 4. `Forget`: range 1 deletes the decision.
 //!
-//! Another attempt that needs `bob` meanwhile waits if it is older, and otherwise aborts (*gives
-//! way*). This *wait-die* rule prevents deadlocks.
+//! Another attempt that needs `bob` meanwhile waits if it is older, and otherwise aborts. This
+//! *wait-die* rule prevents deadlocks.
 //!
 //! All parts and decisions are kept in memory, and written through to the engine's `meta` column
 //! family. Times are in *range time*, the replicated clock that log entries carry.
@@ -35,12 +35,12 @@ use crate::command::{Attempt, Operation, PARTS_BYTES_MAX, PARTS_MAX, Share, Span
 use crate::records::{DECISION, PART, RevisionSample, attempt_key, decode_record};
 use crate::{Claims, Refusal, Result};
 
-/// Range time for which automatic compaction keeps the *base* of a share readable: the revision on
-/// which the share ran. The coordinating node may still read key intervals at that revision, or
-/// rebuild results that it has lost.
-const BASE_KEPT_MS: u64 = 10_000;
-/// Minimum range time between two recorded bases.
-const BASE_SPACING_MS: u64 = 1_000;
+/// Range time for which automatic compaction keeps the revision on which a share ran. The
+/// coordinating node may still read key intervals at that revision, or rebuild results that it has
+/// lost.
+const READ_REVISION_KEPT_MS: u64 = 10_000;
+/// Minimum range time between two such revisions that are recorded.
+const READ_REVISION_SPACING_MS: u64 = 1_000;
 
 /// A share of a transaction that waits for its decision.
 #[derive(Clone, PartialEq, Message)]
@@ -60,7 +60,7 @@ pub struct TxnPart {
     pub claims: Claims,
     /// Hashes of the results that `Prepare` got for the failure and the success branch.
     #[prost(fixed64, repeated, tag = "6")]
-    pub(crate) tried: Vec<u64>,
+    pub(crate) result_hashes: Vec<u64>,
 }
 
 /// A committed attempt, of which some parts may not have finished. An abort has no record.
@@ -92,9 +92,9 @@ pub struct Parts {
 pub(crate) struct Transactions {
     pub parts: Arc<Parts>,
     pub decisions: Arc<BTreeMap<u64, Arc<Decision>>>,
-    /// Recent bases of shares, ascending. They are only a hint for the leader, and are not
-    /// replicated.
-    bases: Vec<RevisionSample>,
+    /// The revisions on which shares have recently run, ascending. They are only a hint for the
+    /// leader, and are not replicated.
+    read_revisions: Vec<RevisionSample>,
 }
 
 impl Parts {
@@ -133,8 +133,8 @@ impl Parts {
         self.refusal_of(&Claims::of(operation), operation.attempt())
     }
 
-    /// Like [`Parts::refusal`], for the claims of the attempt `own`, or of an operation without
-    /// one.
+    /// Like [`PreparedParts::refusal`], for the claims of the attempt `own`, or of an operation
+    /// without one.
     pub(crate) fn refusal_of(&self, claims: &Claims, own: Option<Attempt>) -> Option<Refusal> {
         let oldest = self.conflicting(claims).map(|part| part.attempt).min()?;
         // `defect!` is true only if a test enables a seeded bug, in which a younger attempt waits
@@ -194,25 +194,34 @@ impl Transactions {
             let decision: Decision = decode_record("meta", found?.1.value)?;
             decisions.insert(decision.attempt, Arc::new(decision));
         }
-        Ok(Self { parts: Arc::new(parts), decisions: Arc::new(decisions), bases: Vec::new() })
+        Ok(Self {
+            parts: Arc::new(parts),
+            decisions: Arc::new(decisions),
+            read_revisions: Vec::new(),
+        })
     }
 
-    /// Records that a share runs on `base`.
-    pub fn note_base(&mut self, SpanPoint { clock_ms, revision, .. }: SpanPoint) {
-        self.bases.retain(|base| is_recent(base, clock_ms));
-        let is_apart =
-            |last: &RevisionSample| clock_ms.saturating_sub(last.clock_ms) >= BASE_SPACING_MS;
-        if self.bases.last().is_none_or(is_apart) {
-            self.bases.push(RevisionSample { clock_ms, revision });
+    /// Records the revision on which a share runs, so that automatic compaction keeps it for a
+    /// while.
+    pub fn retain_read_revision(&mut self, SpanPoint { clock_ms, revision, .. }: SpanPoint) {
+        self.read_revisions.retain(|sample| is_recent(sample, clock_ms));
+        let is_apart = |last: &RevisionSample| {
+            clock_ms.saturating_sub(last.clock_ms) >= READ_REVISION_SPACING_MS
+        };
+        if self.read_revisions.last().is_none_or(is_apart) {
+            self.read_revisions.push(RevisionSample { clock_ms, revision });
         }
     }
 
     /// Returns the oldest revision that a coordinator is likely to read at range time `now_ms`.
-    pub fn oldest_base(&self, now_ms: u64) -> Option<Revision> {
-        self.bases.iter().find(|base| is_recent(base, now_ms)).map(|base| Revision(base.revision))
+    pub fn oldest_retained_revision(&self, now_ms: u64) -> Option<Revision> {
+        self.read_revisions
+            .iter()
+            .find(|sample| is_recent(sample, now_ms))
+            .map(|sample| Revision(sample.revision))
     }
 }
 
-fn is_recent(base: &RevisionSample, now_ms: u64) -> bool {
-    now_ms.saturating_sub(base.clock_ms) < BASE_KEPT_MS + BASE_SPACING_MS
+fn is_recent(sample: &RevisionSample, now_ms: u64) -> bool {
+    now_ms.saturating_sub(sample.clock_ms) < READ_REVISION_KEPT_MS + READ_REVISION_SPACING_MS
 }

@@ -15,12 +15,11 @@ use crate::{Outcome, Refusal};
 /// Maximum number of active alarms. A cluster has few members, but clients can send any member ID.
 pub(crate) const ALARMS_MAX: usize = 1_024;
 
-// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
-// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
-// error. `configured()` refuses the operation if the range has no configuration yet.
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied. An
+// `OpResult` fails with a `Refusal` for the client, or with a storage error.
 impl Applier<'_> {
     pub(super) fn etcd_alarm(&mut self, request: &EtcdAlarm) -> OpResult<Outcome> {
-        self.configured()?;
+        self.require_config()?;
         let unknown = |_| Refusal::Malformed { what: "alarm action or type is unknown" };
         let action = EtcdAlarmAction::try_from(request.action).map_err(unknown)?;
         let kind = EtcdAlarmKind::try_from(request.kind).map_err(unknown)?;
@@ -56,7 +55,7 @@ impl Applier<'_> {
     fn store_alarms(&mut self) {
         self.alarms_changed = true;
         let record = AlarmsRecord::of(&self.alarms);
-        self.work.set(Family::Meta, ALARMS, Some(encode_record(&record)));
+        self.buffer.set(Family::Meta, ALARMS, Some(encode_record(&record)));
     }
 
     /// Refuses operations that a raised alarm forbids.

@@ -20,20 +20,19 @@ use crate::records::{
 };
 use crate::{Outcome, Refusal};
 
-// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
-// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
-// error. `configured()` refuses the operation if the range has no configuration yet.
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied. An
+// `OpResult` fails with a `Refusal` for the client, or with a storage error.
 impl Applier<'_> {
     pub(super) fn etcd_auth(
         &mut self,
         request: &EtcdAuth,
         user: Option<&User>,
     ) -> OpResult<Outcome> {
-        self.configured()?;
+        self.require_config()?;
         let unknown = Refusal::Malformed { what: "auth operation is missing" };
         let change = request.change.as_ref().ok_or(unknown)?;
         self.auth.may(name_of(user), change).map_err(Refusal::Auth)?;
-        if change.only_reads() {
+        if change.is_read_only() {
             return Ok(Outcome::EtcdAuth(self.auth.response(change).map_err(Refusal::Auth)?));
         }
         let mut touched = BTreeSet::new();
@@ -62,7 +61,7 @@ impl Applier<'_> {
                 (auth_role_key(name), record)
             }
         };
-        self.work.set(Family::Meta, key, record);
+        self.buffer.set(Family::Meta, key, record);
     }
 
     /// Refuses a command that was authorized by outdated rules. A command without a user is an
@@ -94,7 +93,7 @@ impl Applier<'_> {
         }
         for id in leases_of(operation) {
             let attached = attachments_of(id);
-            for (key, _) in self.work.records(Family::Lease, attached, usize::MAX)? {
+            for (key, _) in self.buffer.records(Family::Lease, attached, usize::MAX)? {
                 let (Attachment::Key(key) | Attachment::Lock(key)) = attachment_from_key(&key)?;
                 let access = AuthAccess::Write(EtcdKeys::One(key));
                 self.auth.check(name, &access).map_err(Refusal::Auth)?;

@@ -24,15 +24,14 @@ use crate::command::{
     Suspend,
 };
 use crate::records::{BACKUP, encode_record};
-use crate::working::Visit;
+use crate::write_buffer::Visit;
 use crate::{Error, Outcome, Refusal, Result};
 
 /// Maximum number of records that are read to find out whether a range is empty.
-const EMPTINESS_RECORDS_MAX: usize = 256 << 10;
+const EMPTY_CHECK_RECORDS_MAX: usize = 256 << 10;
 
-// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
-// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
-// error. `configured()` refuses the operation if the range has no configuration yet.
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied. An
+// `OpResult` fails with a `Refusal` for the client, or with a storage error.
 impl Applier<'_> {
     /// Applies an operation of a backup or a restore; `None` for any other one.
     pub(super) fn backup_operation(&mut self, operation: &Operation) -> Option<OpResult<Outcome>> {
@@ -70,7 +69,7 @@ impl Applier<'_> {
         if mark.holder.is_empty() {
             return Ok(marked);
         }
-        let expires_at_ms = self.work.clock_ms.saturating_add(mark.keep_ms.min(MARK_KEEP_MS_MAX));
+        let expires_at_ms = self.buffer.clock_ms.saturating_add(mark.keep_ms.min(MARK_KEEP_MS_MAX));
         let is_same = |kept: &KeptMark| kept.holder == mark.holder && kept.cut == mark.cut;
         self.drop_marks(|kept| {
             kept.holder == mark.holder && !is_same(kept) && !is_retained(kept, mark.retain_cut)
@@ -78,7 +77,7 @@ impl Applier<'_> {
         if mark.keep_ms == 0 {
             return Ok(marked);
         }
-        let revision = self.work.revision.0;
+        let revision = self.buffer.revision.0;
         if audit::checks_invariants() {
             let newest_kept = self.backup.kept.last().map_or(0, |kept| kept.revision);
             let is_newest = revision >= newest_kept.max(self.compacted.0);
@@ -103,7 +102,7 @@ impl Applier<'_> {
             kept.remove(first);
         }
         // Lets the leader schedule the mark's expiry.
-        self.work.earliest_due_ms = self.work.earliest_due_ms.min(expires_at_ms);
+        self.buffer.earliest_due_ms = self.buffer.earliest_due_ms.min(expires_at_ms);
         Ok(marked)
     }
 
@@ -120,21 +119,21 @@ impl Applier<'_> {
     /// unfinished transactions across ranges: the prepared ones (`parts`), and those whose commit
     /// it has recorded (`decisions`).
     fn marked(&self) -> OpResult<Outcome> {
-        let span = self.configured()?.span;
+        let span = self.require_config()?.span;
         Ok(Outcome::Marked {
-            revision: self.work.revision,
-            clock_ms: self.work.clock_ms,
+            revision: self.buffer.revision,
+            clock_ms: self.buffer.clock_ms,
             span,
             parts: self.transactions.parts.iter().map(|part| part.attempt.id).collect(),
             // Whether the TTL of a key has passed since a prepared transaction read it.
-            has_overdue_part: self.transactions.parts.has_overdue(self.work.clock_ms),
+            has_overdue_part: self.transactions.parts.has_overdue(self.buffer.clock_ms),
             decisions: self.transactions.decisions.keys().copied().collect(),
         })
     }
 
     /// Drops the kept marks whose time has passed.
     pub(super) fn expire_marks(&mut self) {
-        let clock_ms = self.work.clock_ms;
+        let clock_ms = self.buffer.clock_ms;
         self.drop_marks(|kept| kept.expires_at_ms <= clock_ms);
     }
 
@@ -156,15 +155,15 @@ impl Applier<'_> {
 
     fn resume(&mut self, resume: &Resume) -> Outcome {
         if self.accept_order(resume.order) && self.backup.is_suspended {
-            let clock_ms = self.work.clock_ms;
+            let clock_ms = self.buffer.clock_ms;
             let backup = self.backup_mut();
             backup.is_suspended = false;
             backup.cursor = Bytes::new();
             backup.has_imported_users = false;
             backup.resumed_at_ms = clock_ms;
             // Anything may have expired during the suspension, so make the leader check.
-            self.work.earliest_due_ms = self.work.earliest_due_ms.min(clock_ms);
-            self.work.earliest_urgent_ms = self.work.earliest_urgent_ms.min(clock_ms);
+            self.buffer.earliest_due_ms = self.buffer.earliest_due_ms.min(clock_ms);
+            self.buffer.earliest_urgent_ms = self.buffer.earliest_urgent_ms.min(clock_ms);
         }
         self.restore_status(false)
     }
@@ -186,14 +185,14 @@ impl Applier<'_> {
         if is_new {
             // A keyspace that is being created has no history. A recovery sends order 0, and all
             // other advances are for suspended ranges.
-            let is_creation = self.work.revision == Revision(1)
+            let is_creation = self.buffer.revision == Revision(1)
                 && advance.order != 0
                 && !self.backup.is_suspended;
-            self.has_undated_history |= !is_creation;
-            let has_no_deletions = self.backup.has_no_deletions(self.work.revision);
-            self.work.revision = self.work.revision.max(floor);
+            self.has_unknown_deletion_times |= !is_creation;
+            let has_no_deletions = self.backup.has_no_deletions(self.buffer.revision);
+            self.buffer.revision = self.buffer.revision.max(floor);
             if has_no_deletions {
-                self.backup_mut().undeleted_revision = self.work.revision.0;
+                self.backup_mut().undeleted_revision = self.buffer.revision.0;
             }
             self.compact_to(floor);
             self.ends_watches = true;
@@ -214,8 +213,8 @@ impl Applier<'_> {
         Outcome::Filled {
             suspended: self.backup.is_suspended,
             cursor: self.backup.cursor.clone(),
-            revision: self.work.revision,
-            clock_ms: self.work.clock_ms,
+            revision: self.buffer.revision,
+            clock_ms: self.buffer.clock_ms,
             is_empty,
             compacted: self.compacted,
             parts: self.transactions.parts.len() as u64,
@@ -227,9 +226,9 @@ impl Applier<'_> {
         if self.auth.users().next().is_some() || self.auth.roles().next().is_some() {
             return Ok(false);
         }
-        self.work.limit_scans(Some(EMPTINESS_RECORDS_MAX));
+        self.buffer.limit_scans(Some(EMPTY_CHECK_RECORDS_MAX));
         let found = self.has_records();
-        self.work.limit_scans(None);
+        self.buffer.limit_scans(None);
         match found {
             Err(Error::Canceled) => Ok(false),
             found => found.map(|has_records| !has_records),
@@ -240,13 +239,13 @@ impl Applier<'_> {
         // Lease IDs and lock names are shorter than this.
         let end = Bytes::from(vec![u8::MAX; holdfast_model::limits::NAME_BYTES_MAX + 1]);
         for family in [Family::Lease, Family::Lock] {
-            if !self.work.records(family, (Bytes::new(), end.clone()), 1)?.is_empty() {
+            if !self.buffer.records(family, (Bytes::new(), end.clone()), 1)?.is_empty() {
                 return Ok(true);
             }
         }
         let mut is_found = false;
-        self.work.scan(&Bytes::new(), &Bytes::new(), self.work.revision, |entry| {
-            is_found = !entry.is_expired(self.work.clock_ms) && self.owns(&entry.key);
+        self.buffer.scan(&Bytes::new(), &Bytes::new(), self.buffer.revision, |entry| {
+            is_found = !entry.is_expired(self.buffer.clock_ms) && self.owns(&entry.key);
             Ok(if is_found { Visit::Stop } else { Visit::Continue })
         })?;
         Ok(is_found)
@@ -260,7 +259,7 @@ impl Applier<'_> {
     /// Stores the state if it has changed.
     pub(super) fn store_backup(&mut self) {
         if self.backup_changed {
-            self.work.set(Family::Meta, BACKUP, Some(encode_record(&**self.backup)));
+            self.buffer.set(Family::Meta, BACKUP, Some(encode_record(&**self.backup)));
         }
     }
 }

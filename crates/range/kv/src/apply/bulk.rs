@@ -11,18 +11,18 @@ use bytes::Bytes;
 use holdfast_model::LeaseId;
 
 use super::OpResult;
-use super::transaction::LiveState;
+use super::transaction::WritableState;
 use crate::Entry;
 use crate::key_run::RunBuilder;
 use crate::records::Attachment;
-use crate::working::Removed;
+use crate::write_buffer::DeletedVersion;
 
 /// The keys to delete, with the metadata that their deletion needs.
 #[derive(Default)]
 pub(crate) struct BulkDeletion {
     keys: RunBuilder,
     /// The record size and the lease of each key, in the same order.
-    versions: Vec<Removed>,
+    versions: Vec<DeletedVersion>,
     /// The expiry times of the keys that have a TTL, by their index in `keys`.
     expiries: BTreeMap<usize, u64>,
 }
@@ -35,14 +35,13 @@ impl BulkDeletion {
         }
         self.keys.push(&entry.key);
         let record_bytes = entry.record_bytes(entry.value.len());
-        self.versions.push(Removed { record_bytes, lease: entry.lease });
+        self.versions.push(DeletedVersion { record_bytes, lease: entry.lease });
     }
 }
 
-// `LiveState` is the state on which a transaction writes. Its `applier` holds the state of the
-// range (the shard), and `applier.work` is the write buffer. `ordinal` numbers the changes within
-// the transaction's revision.
-impl LiveState<'_, '_> {
+// `applier` holds the state of the range (the shard). `ordinal` numbers the changes within the
+// transaction's revision.
+impl WritableState<'_, '_> {
     /// Deletes the collected keys, which are all visible keys from `start` to the last of them.
     /// Returns their number.
     pub(super) fn delete_run(&mut self, start: &Bytes, to_delete: BulkDeletion) -> OpResult<u64> {
@@ -56,18 +55,18 @@ impl LiveState<'_, '_> {
             let lease = version.lease;
             if let Some(expires_at_ms) = expiries.get(&position) {
                 // Removes the key from the index of expiry times.
-                self.applier.reindex(&key, (*expires_at_ms, lease), (0, LeaseId(0)));
+                self.applier.update_expiry_index(&key, (*expires_at_ms, lease), (0, LeaseId(0)));
             }
-            if self.applier.work.has_own_write(&key) {
+            if self.applier.buffer.has_own_write(&key) {
                 // The write buffer has a pending write of this key, so detach it from its lease
                 // individually. `write_once` fails if this very transaction wrote it.
                 self.write_once(&key)?;
-                self.applier.reattach(&key, lease, LeaseId(0))?;
-                *version = Removed::default();
+                self.applier.change_lease(&key, lease, LeaseId(0))?;
+                *version = DeletedVersion::default();
             } else if lease.0 != 0 {
-                // A key is *loose* if its hash is so far from its lease's that a split of the range
-                // could separate them. Such keys are counted, because they block that split.
-                self.applier.count_loose(lease, &Attachment::Key(key), -1);
+                // Keys that a split of the range could separate from their lease are counted,
+                // because they block that split.
+                self.applier.count_if_separable(lease, &Attachment::Key(key), -1);
                 *detached.entry(lease).or_default() += 1;
             }
         }
@@ -79,9 +78,9 @@ impl LiveState<'_, '_> {
         }
         let count = run.count() as u64;
         let revision = self.revision();
-        self.applier.work.delete_run(run, versions, revision, first_ordinal);
+        self.applier.buffer.delete_run(run, versions, revision, first_ordinal);
         // Lets later scans skip the tombstones.
-        self.applier.work.swept.sweep(start, &Bytes::copy_from_slice(&last));
+        self.applier.buffer.known_empty.note_emptied(start, &Bytes::copy_from_slice(&last));
         Ok(count)
     }
 }

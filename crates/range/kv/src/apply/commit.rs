@@ -1,19 +1,16 @@
 //! Applies the two-phase commit of transactions whose keys are in several ranges (shards).
 //!
-//! * The *home* is the range of the first key. Its leader coordinates the commit.
-//! * A *share* is the compares and steps that concern one range.
-//! * A *part* is a share that a range other than the home stores until it learns the decision.
-//! * A *claim* is the lock that a part holds on a key, an interval or a lease.
-//! * An *attempt* is one run of the protocol, with a random ID and the coordinator's Raft term.
-//! * A *trial* is a dry run of one *branch* (the success or the failure steps), which reports its
-//!   errors and its use of limits.
+//! The range of the first key is the *home*, and its leader is the coordinator. Each range gets its
+//! *share* of the transaction's compares and steps. The steps form two *branches*, one for success
+//! and one for failure. An *attempt* is one run of the protocol, with a random ID and the
+//! coordinator's Raft term.
 //!
 //! Take `if alice = 100 and bob = 50 then put alice 90, put bob 60`, with `alice` in range 1 (the
 //! home) and `bob` in range 2:
 //!
-//! 1. Range 2 applies `Prepare`. It evaluates its compare, tries both branches and rolls them back,
-//!    claims `bob`, stores the part, and returns its *vote*: whether the compare holds, and the two
-//!    trials.
+//! 1. Range 2 applies `Prepare`. It evaluates its compare, and does a dry run of both branches to
+//!    find their errors and their use of limits. It takes a *claim* (a lock) on `bob`, stores its
+//!    share as a prepared *part*, and returns these results as its vote.
 //! 2. Range 1 applies `Decide` with that vote. All compares hold, so it writes `alice` and stores
 //!    the *decision*. The transaction is now committed.
 //! 3. Range 2 applies `Finish`, which writes `bob` and releases the claim.
@@ -23,7 +20,7 @@
 //! decision, so the part aborts. `Replay` rebuilds the results of a finished part for a retry.
 //!
 //! Invariants:
-//! * `Finish` gets the same results as the trial in `Prepare`. Claims block other operations,
+//! * `Finish` gets the same results as the dry run in `Prepare`. Claims block other operations,
 //!   nothing that a part has read expires, and `Finish` runs at the range time (the replicated
 //!   clock) of `Prepare`.
 //! * A decision is stored only by an entry of its attempt's term. Once that attempt has stopped
@@ -42,17 +39,19 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::data::lease_of;
 use super::session::refusal;
-use super::transaction::{Evaluator, LiveState, Phase, RESULT_TOO_LARGE, TOO_MANY_KEYS, TxnState};
+use super::transaction::{
+    Evaluator, RESULT_TOO_LARGE, RunMode, TOO_MANY_KEYS, TxnState, WritableState,
+};
 use super::{Applier, OpError, OpResult};
 use crate::audit::{self, Step};
 use crate::claims::KeyClaim;
 use crate::command::{
-    Decide, Finish, Forget, Increment, Operation, Prepare, Put, Replay, Resolve, Share, SpanPoint,
-    TRANSACTIONS_APPLY_VERSION, Trial, Txn, TxnOperation, Vote,
+    Decide, DryRun, Finish, Forget, Increment, Operation, Prepare, Put, Replay, Resolve, Share,
+    SpanPoint, TRANSACTIONS_APPLY_VERSION, Txn, TxnOperation, Vote,
 };
-use crate::hash::{field, word};
+use crate::hash::{hash_bytes, hash_u64};
 use crate::records::{DECISION, PART, attempt_key, decode_record, encode_record};
-use crate::working::Visit;
+use crate::write_buffer::Visit;
 use crate::{Across, Claims, Decision, Outcome, Refusal, Result, TxnOutcome, TxnPart, TxnResult};
 
 /// The changes of parts and decisions by one `apply` call.
@@ -64,7 +63,7 @@ pub(crate) struct CommitChanges {
     pub has_ended_decisions: bool,
 }
 
-impl Trial {
+impl DryRun {
     /// Returns the refusal of the first step that was refused, or that exceeds a limit. A step's
     /// `refusal` is a code, and 0 if it succeeded.
     pub fn refusal(&self) -> Option<Refusal> {
@@ -80,9 +79,8 @@ impl Trial {
     }
 }
 
-// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
-// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
-// error. `configured()` refuses the operation if the range has no configuration yet.
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied. An
+// `OpResult` fails with a `Refusal` for the client, or with a storage error.
 impl Applier<'_> {
     /// Whether the range's state machine version supports transactions across ranges.
     pub(super) fn allows_cross_range(&self) -> bool {
@@ -90,21 +88,23 @@ impl Applier<'_> {
     }
 
     /// Refuses an operation whose keys a part has claimed. A command (one request) can hold several
-    /// operations. The claims of its refused ones collect in `deferred`, and a later one that
+    /// operations. The claims of its refused ones collect in `blocked_claims`, and a later one that
     /// conflicts with them is refused too, so that the operations on a key stay in order.
     #[inline(never)]
     pub(super) fn check_claims(&mut self, operation: &Operation) -> OpResult<()> {
         let claims = Claims::of(operation);
-        let earlier = self.deferred.as_deref().filter(|(deferred, _)| claims.conflicts(deferred));
+        let earlier =
+            self.blocked_claims.as_deref().filter(|(blocked, _)| claims.conflicts(blocked));
         let refused = self.transactions.parts.refusal_of(&claims, operation.attempt());
         let Some(refusal) = refused.or(earlier.map(|(_, refusal)| *refusal)) else { return Ok(()) };
-        let deferred = self.deferred.get_or_insert_with(|| Box::new((Claims::default(), refusal)));
-        deferred.0.add(operation);
+        let blocked =
+            self.blocked_claims.get_or_insert_with(|| Box::new((Claims::default(), refusal)));
+        blocked.0.add(operation);
         Err(refusal.into())
     }
 
     /// Whether a part has read `key` before its expiry at `due_ms`, and so keeps it from expiring.
-    pub(super) fn is_preserved(&self, key: &Bytes, due_ms: u64) -> bool {
+    pub(super) fn is_expiry_blocked(&self, key: &Bytes, due_ms: u64) -> bool {
         let preserves = |part: &TxnPart| part.clock_ms < due_ms && part.claims.preserves(key);
         // `defect!` is true only if a test enables a seeded bug, in which a claimed key expires
         // anyway.
@@ -120,46 +120,45 @@ impl Applier<'_> {
             return Err(Refusal::Malformed { what: "only the home can check a guard" }.into());
         }
         if self.transactions.parts.contains(attempt.id) {
-            // `gives_way` means that the attempt must abort instead of waiting.
+            // The attempt is already prepared here.
             return Err(Refusal::Claimed { by: attempt.id, gives_way: true }.into());
         }
         let mut claims = self.claims_on_keys(&share.txn)?;
         if let Some(refusal) = self.transactions.parts.refusal_of(&claims, Some(attempt)) {
             return Err(refusal.into());
         }
-        // An `Evaluator` runs compares and steps, here on the range's current data (`LiveState`).
-        let holds = Evaluator::of_share(&mut LiveState::new(self)).compares(&share.txn)?;
-        let (failure, on_failure) = self.try_branch(&share, false, &mut claims)?;
-        let (success, on_success) = self.try_branch(&share, true, &mut claims)?;
+        // An `Evaluator` runs compares and steps, here on the range's current data.
+        let holds = Evaluator::of_share(&mut WritableState::new(self)).compares(&share.txn)?;
+        let (failure, on_failure) = self.dry_run_branch(&share, false, &mut claims)?;
+        let (success, on_success) = self.dry_run_branch(&share, true, &mut claims)?;
         share.txn.compares.clear();
-        let (clock_ms, tried) = (self.work.clock_ms, vec![on_failure, on_success]);
-        let part = TxnPart { attempt, home, clock_ms, share, claims, tried };
+        let (clock_ms, result_hashes) = (self.buffer.clock_ms, vec![on_failure, on_success]);
+        let part = TxnPart { attempt, home, clock_ms, share, claims, result_hashes };
         self.check_part(&part)?;
         // Delete expired versions now. `Replay` relies on the next version of a written key being
         // the transaction's own.
-        LiveState::new(self).clear(&part.share.txn.success)?;
-        LiveState::new(self).clear(&part.share.txn.failure)?;
-        // The *base* is the range's current revision, time and interval of key hashes. It
-        // identifies the state on which the share ran, so that `Replay` can read it again.
+        WritableState::new(self).remove_expired_keys(&part.share.txn.success)?;
+        WritableState::new(self).remove_expired_keys(&part.share.txn.failure)?;
+        // `base` is the state on which the share ran. `Replay` can read that state again.
         let (record, base) = (encode_record(&part), self.span_point());
         let transactions = self.transactions.to_mut();
         if audit::checks_invariants() {
             let is_free = transactions.parts.conflicting(&part.claims).next().is_none();
             assert!(is_free, "the claims of two stored parts do not conflict");
         }
-        transactions.note_base(base);
+        transactions.retain_read_revision(base);
         // A copy, which does not keep the log entry in memory.
         Arc::make_mut(&mut transactions.parts)
             .insert(&Arc::new(decode_record("meta", record.clone())?));
-        self.work.set(Family::Meta, attempt_key(PART, attempt.id), Some(record));
+        self.buffer.set(Family::Meta, attempt_key(PART, attempt.id), Some(record));
         self.commits.has_new_parts = true;
         self.report(attempt.id, || Step::Prepared);
         Ok(Outcome::Voted(Box::new(Vote { holds, success, failure, base })))
     }
 
     fn check_share(&self, share: &Share) -> OpResult<()> {
-        self.configured()?;
-        if self.reach_of_share(share).has_foreign {
+        self.require_config()?;
+        if self.span_overlap_of_share(share).has_foreign {
             return Err(self.wrong_span().into());
         }
         if !self.allows_cross_range() {
@@ -173,7 +172,7 @@ impl Applier<'_> {
         let mut claims = Claims::default();
         claims.add_part(txn);
         for at in 0..claims.keys.len() {
-            let Some(version) = self.find(&claims.keys[at].start)?.visible else { continue };
+            let Some(version) = self.lookup(&claims.keys[at].start)?.visible else { continue };
             claims.add_lease(version.entry.lease.0, false);
             if version.entry.expires_at_ms != 0 {
                 claims.keys[at].preserve(&version.entry);
@@ -181,34 +180,35 @@ impl Applier<'_> {
         }
         for operation in txn.operations() {
             if let TxnOperation::Put(put @ Put { lease: 1.., .. }) = operation {
-                let gains_key = lease_of(self.find(&put.key)?.visible.as_ref()).0 != put.lease;
+                let gains_key = lease_of(self.lookup(&put.key)?.visible.as_ref()).0 != put.lease;
                 claims.add_lease(put.lease, gains_key);
             }
         }
         Ok(claims)
     }
 
-    /// Runs a branch and rolls it back. Returns its trial and the hash of its results.
-    fn try_branch(
+    /// Runs a branch and rolls it back. Returns its errors and use of limits, and the hash of its
+    /// results.
+    fn dry_run_branch(
         &mut self,
         share: &Share,
         succeeded: bool,
         claims: &mut Claims,
-    ) -> Result<(Trial, u64)> {
+    ) -> Result<(DryRun, u64)> {
         // A rollback clears this hint, which would slow down a deletion of many keys elsewhere.
-        let swept = self.work.swept.clone();
-        let savepoint = self.work.savepoint();
-        let mut live = LiveState { phase: Phase::Trying(claims), ..LiveState::new(self) };
+        let known_empty = self.buffer.known_empty.clone();
+        let savepoint = self.buffer.savepoint();
+        let mut live = WritableState { mode: RunMode::DryRun(claims), ..WritableState::new(self) };
         let outcome = Evaluator::of_share(&mut live).branch(share, succeeded);
-        self.work.roll_back(savepoint);
-        self.work.swept = swept;
-        outcome.map(|(results, trial)| (trial, hash_of(&results)))
+        self.buffer.roll_back(savepoint);
+        self.buffer.known_empty = known_empty;
+        outcome.map(|(results, dry_run)| (dry_run, hash_of(&results)))
     }
 
     /// Refuses a part that cannot be stored now.
     fn check_part(&self, part: &TxnPart) -> OpResult<()> {
         let parts = &self.transactions.parts;
-        // The trials have added claims only if they have read an interval.
+        // The dry runs have added claims only if they have read an interval.
         if !part.claims.intervals.is_empty()
             && let Some(refusal) = parts.refusal_of(&part.claims, Some(part.attempt))
         {
@@ -232,8 +232,8 @@ impl Applier<'_> {
         }
         self.check_guard(&share.txn)?;
         let succeeded = votes.iter().all(|vote| vote.holds)
-            && Evaluator::of_share(&mut LiveState::new(self)).compares(&share.txn)?;
-        let outcome = self.run_share(share, succeeded, Phase::Running, votes)?;
+            && Evaluator::of_share(&mut WritableState::new(self)).compares(&share.txn)?;
+        let outcome = self.run_share(share, succeeded, RunMode::Running, votes)?;
         let revision = outcome.revision.0 - u64::from(outcome.changed);
         let base = SpanPoint { revision, ..self.span_point() };
         let parts = votes.iter().map(|vote| vote.base.span_start).collect();
@@ -243,39 +243,39 @@ impl Applier<'_> {
             parts: decision.parts.clone(),
             session: self.deciding_request,
         });
-        self.work.set(
+        self.buffer.set(
             Family::Meta,
             attempt_key(DECISION, attempt.id),
             Some(encode_record(&decision)),
         );
         let transactions = self.transactions.to_mut();
-        transactions.note_base(base);
+        transactions.retain_read_revision(base);
         Arc::make_mut(&mut transactions.decisions).insert(attempt.id, Arc::new(decision));
         self.commits.has_new_decisions = true;
         let bases = [base].into_iter().chain(votes.iter().map(|vote| vote.base)).collect();
         Ok(self.share_outcome(outcome, Across { bases, ..Across::default() }))
     }
 
-    /// Runs a branch in one revision, unless it is refused together with the trials of `votes`.
+    /// Runs a branch in one revision, unless it is refused together with the dry runs in `votes`.
     fn run_share(
         &mut self,
         share: &Share,
         succeeded: bool,
-        phase: Phase<'_>,
+        mode: RunMode<'_>,
         votes: &[Vote],
     ) -> OpResult<TxnOutcome> {
-        let savepoint = self.work.savepoint();
-        let mut live = LiveState { phase, ..LiveState::new(self) };
-        let (results, mut trial) = Evaluator::of_share(&mut live).branch(share, succeeded)?;
+        let savepoint = self.buffer.savepoint();
+        let mut live = WritableState { mode, ..WritableState::new(self) };
+        let (results, mut dry_run) = Evaluator::of_share(&mut live).branch(share, succeeded)?;
         let changed = live.ordinal > 0;
-        trial.steps.extend(votes.iter().flat_map(|vote| &vote.trial(succeeded).steps));
-        trial.steps.sort_by_key(|tried| tried.step);
-        if let Some(refusal) = trial.refusal() {
-            self.work.roll_back(savepoint);
+        dry_run.steps.extend(votes.iter().flat_map(|vote| &vote.trial(succeeded).steps));
+        dry_run.steps.sort_by_key(|step| step.step);
+        if let Some(refusal) = dry_run.refusal() {
+            self.buffer.roll_back(savepoint);
             return Err(refusal.into());
         }
-        self.work.keep(savepoint);
-        let revision = if changed { self.next_revision() } else { self.work.revision };
+        self.buffer.release_savepoint(savepoint);
+        let revision = if changed { self.next_revision() } else { self.buffer.revision };
         Ok(TxnOutcome { succeeded, revision, changed, results, ..TxnOutcome::default() })
     }
 
@@ -300,7 +300,7 @@ impl Applier<'_> {
     fn end_part(&mut self, attempt: u64, branch: Option<bool>) -> Result<Option<TxnOutcome>> {
         let parts = Arc::make_mut(&mut self.transactions.to_mut().parts);
         let Some(part) = parts.remove(attempt) else { return Ok(None) };
-        self.work.set(Family::Meta, attempt_key(PART, attempt), None);
+        self.buffer.set(Family::Meta, attempt_key(PART, attempt), None);
         self.commits.has_ended_parts = true;
         self.report(attempt, || Step::Finished(branch));
         let outcome = branch.map(|succeeded| self.run_part(&part, succeeded)).transpose()?;
@@ -309,10 +309,10 @@ impl Applier<'_> {
     }
 
     fn run_part(&mut self, part: &TxnPart, succeeded: bool) -> Result<TxnOutcome> {
-        let now_ms = std::mem::replace(&mut self.work.clock_ms, part.clock_ms);
+        let now_ms = std::mem::replace(&mut self.buffer.clock_ms, part.clock_ms);
         let share = with_later_ttls(&part.share, now_ms.saturating_sub(part.clock_ms));
-        let outcome = self.run_share(&share, succeeded, Phase::Finishing, &[]);
-        self.work.clock_ms = now_ms;
+        let outcome = self.run_share(&share, succeeded, RunMode::Finishing, &[]);
+        self.buffer.clock_ms = now_ms;
         let outcome = match outcome {
             Ok(outcome) => outcome,
             Err(OpError::Refused(_)) => self.without_results(succeeded),
@@ -320,27 +320,28 @@ impl Applier<'_> {
         };
         if audit::checks_invariants() {
             let hash = Some(hash_of(&outcome.results)).filter(|_| !outcome.results_lost);
-            let tried = part.tried.get(usize::from(succeeded)).copied();
-            assert_eq!(hash, tried, "Finish gets the results that Prepare tried");
+            let expected = part.result_hashes.get(usize::from(succeeded)).copied();
+            assert_eq!(hash, expected, "Finish gets the results that Prepare tried");
         }
         Ok(outcome)
     }
 
     /// Deletes the keys whose TTL passed while `part` kept them from expiring.
     fn remove_overdue(&mut self, part: &TxnPart) -> Result<()> {
-        let overdue = part.clock_ms.saturating_add(1)..=self.work.clock_ms;
+        let overdue = part.clock_ms.saturating_add(1)..=self.buffer.clock_ms;
         let is_due = |claim: &&KeyClaim| overdue.contains(&claim.due_ms);
         let mut keys: Vec<Bytes> =
             part.claims.keys.iter().filter(is_due).map(|claim| claim.start.clone()).collect();
         for claim in part.claims.intervals.iter().filter(is_due) {
-            self.work.scan(&claim.start, &claim.end, self.work.revision, |entry| {
+            self.buffer.scan(&claim.start, &claim.end, self.buffer.revision, |entry| {
                 keys.extend(overdue.contains(&entry.expires_at_ms).then_some(entry.key));
                 Ok(Visit::Continue)
             })?;
         }
         keys.retain(|key| self.owns(key));
-        keys.iter()
-            .try_for_each(|key| self.find(key).and_then(|found| self.remove_expired(found.expired)))
+        keys.iter().try_for_each(|key| {
+            self.lookup(key).and_then(|found| self.remove_expired(found.expired))
+        })
     }
 
     pub(super) fn resolve(&self, resolve: &Resolve) -> OpResult<Outcome> {
@@ -356,7 +357,7 @@ impl Applier<'_> {
     pub(super) fn forget(&mut self, forget: &Forget) -> Outcome {
         for attempt in &forget.attempts {
             if Arc::make_mut(&mut self.transactions.to_mut().decisions).remove(attempt).is_some() {
-                self.work.set(Family::Meta, attempt_key(DECISION, *attempt), None);
+                self.buffer.set(Family::Meta, attempt_key(DECISION, *attempt), None);
                 self.commits.has_ended_decisions = true;
                 self.report(*attempt, || Step::Forgotten);
             }
@@ -387,7 +388,7 @@ impl Applier<'_> {
     }
 
     fn without_results(&self, succeeded: bool) -> TxnOutcome {
-        let revision = self.work.revision;
+        let revision = self.buffer.revision;
         TxnOutcome { succeeded, revision, results_lost: true, ..TxnOutcome::default() }
     }
 
@@ -405,22 +406,22 @@ impl Applier<'_> {
     pub(super) fn span_point(&self) -> SpanPoint {
         SpanPoint {
             range: self.config.map_or(0, |config| config.range.0),
-            span_start: self.work.span.start,
-            span_end: self.work.span.end,
-            revision: self.work.revision.0,
+            span_start: self.buffer.span.start,
+            span_end: self.buffer.span.end,
+            revision: self.buffer.revision.0,
             index: self.index,
-            clock_ms: self.work.clock_ms,
+            clock_ms: self.buffer.clock_ms,
             changed: false,
         }
     }
 
     fn check_position_owned(&self, position: u64) -> OpResult<()> {
-        let is_own = self.configured()?.span.contains(position);
+        let is_own = self.require_config()?.span.contains(position);
         if is_own { Ok(()) } else { Err(self.wrong_span().into()) }
     }
 
     fn report(&self, attempt: u64, step: impl FnOnce() -> Step) {
-        let (span, index) = (self.work.span, self.index);
+        let (span, index) = (self.buffer.span, self.index);
         audit::report(|| audit::Applied { attempt: attempt.into(), span, index, step: step() });
     }
 }
@@ -451,12 +452,12 @@ fn hash_of(results: &[TxnResult]) -> u64 {
             TxnResult::Increment(sum) => sum.cast_unsigned(),
             _ => 0,
         };
-        word(&mut hash, number);
+        hash_u64(&mut hash, number);
         for entry in result.entries() {
-            field(&mut hash, &entry.key);
-            field(&mut hash, &entry.value);
-            word(&mut hash, entry.version);
-            word(&mut hash, entry.lease.0);
+            hash_bytes(&mut hash, &entry.key);
+            hash_bytes(&mut hash, &entry.value);
+            hash_u64(&mut hash, entry.version);
+            hash_u64(&mut hash, entry.lease.0);
         }
     }
     hash.digest()

@@ -7,9 +7,9 @@
 //! still stored. A put to such a key therefore makes two revisions. The first deletes the expired
 //! version, so that watchers see the expiry, and the second creates the key again.
 //!
-//! A `Version` is a stored state of a key. It may lack its value, which `work.complete` then reads.
-//! `store` writes a version and `remove` deletes one. The `0` that is passed to them is the
-//! *ordinal*, the position of a change within its revision.
+//! A `Version` is a stored state of a key, perhaps without its value. The `0` that is passed to
+//! `write_version` and `delete_version` is the *ordinal*, the position of a change within its
+//! revision.
 
 use bytes::Bytes;
 use holdfast_env::defect;
@@ -18,12 +18,12 @@ use holdfast_model::{LeaseId, Revision};
 
 use super::{Applier, OpResult};
 use crate::command::{Condition, Delete, DeleteRange, Increment, Put};
-use crate::records::{Attachment, ExpiryEntry, Subject};
-use crate::working::{Version, Visit};
+use crate::records::{Attachment, ExpiryEntry, ExpirySubject};
+use crate::write_buffer::{Version, Visit};
 use crate::{Entry, EventKind, Mutation, Outcome, Previous, Refusal, Result};
 
 /// The version of a key to be written.
-pub(super) struct Stored<'a> {
+pub(super) struct NewVersion<'a> {
     pub key: &'a Bytes,
     pub value: Bytes,
     pub lease: LeaseId,
@@ -41,7 +41,7 @@ pub(super) struct NewestVersion {
 /// Deletions of at most this many keys are not recorded in `EmptyInterval`, the hint that lets
 /// scans skip an empty interval. Their tombstones are quickly scanned, and they would displace a
 /// longer interval.
-pub(super) const SKIPPED_KEYS_MIN: usize = 1_000;
+pub(super) const EMPTY_INTERVAL_KEYS_MIN: usize = 1_000;
 
 impl NewestVersion {
     fn lease(&self) -> LeaseId {
@@ -54,45 +54,44 @@ pub(super) fn lease_of(version: Option<&Version>) -> LeaseId {
     version.map_or(LeaseId(0), |version| version.entry.lease)
 }
 
-// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
-// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
-// error. `configured()` refuses the operation if the range has no configuration yet.
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied. An
+// `OpResult` fails with a `Refusal` for the client, or with a storage error.
 impl Applier<'_> {
     pub(super) fn put(&mut self, put: &Put) -> OpResult<Outcome> {
         // Refuses a key that belongs to another range (shard).
         self.check_owned(&put.key)?;
-        let found = self.find(&put.key)?;
+        let found = self.lookup(&put.key)?;
         let old = found.visible.as_ref();
         let holds = self.holds(put.condition.as_ref(), old)?;
-        // `stored_by` builds the version to write. It returns `None` if the put is to keep the
-        // expiry of a missing key, which fails like a false condition.
-        let Some(stored) = self.stored_by(put, old).filter(|_| holds) else {
+        // There is no version to write if the put is to keep the expiry of a missing key. That
+        // fails like a false condition.
+        let Some(stored) = self.version_to_put(put, old).filter(|_| holds) else {
             return self.condition_failed(old);
         };
         // Refuses the put if the key cannot be attached to the lease.
         self.check_attachment(&put.key, LeaseId(put.lease), found.lease())?;
-        let previous = if put.return_previous { self.returned(old)? } else { None };
+        let previous = if put.return_previous { self.response_entry(old)? } else { None };
         self.remove_expired(found.expired)?;
         let revision = self.next_revision();
-        let stored = self.store(stored, found.visible, revision, 0)?;
+        let stored = self.write_version(stored, found.visible, revision, 0)?;
         Ok(Outcome::Applied(Mutation { previous, ..stored }))
     }
 
     pub(super) fn delete(&mut self, delete: &Delete) -> OpResult<Outcome> {
         self.check_owned(&delete.key)?;
-        let visible = self.find(&delete.key)?.visible;
+        let visible = self.lookup(&delete.key)?.visible;
         if !self.holds(delete.condition.as_ref(), visible.as_ref())? {
             return self.condition_failed(visible.as_ref());
         }
-        let mut outcome = Mutation { revision: self.work.revision, ..Mutation::default() };
+        let mut outcome = Mutation { revision: self.buffer.revision, ..Mutation::default() };
         if let Some(version) = visible {
             if delete.return_previous {
-                outcome.previous = self.returned(Some(&version))?;
+                outcome.previous = self.response_entry(Some(&version))?;
             }
             outcome.revision = self.next_revision();
             outcome.count = 1;
             let entry = version.entry.clone();
-            self.remove(&entry, outcome.revision, 0, version.into_previous())?;
+            self.delete_version(&entry, outcome.revision, 0, version.into_previous())?;
         }
         Ok(Outcome::Applied(outcome))
     }
@@ -113,35 +112,36 @@ impl Applier<'_> {
             // A value of another length need not be read. A short request may compare many long
             // values.
             (Some(Condition::IfValue(value)), Some(version)) => {
-                version.value_bytes == value.len() && self.work.complete(version)?.value == value
+                version.value_bytes == value.len()
+                    && self.buffer.load_value(version)?.value == value
             }
         })
     }
 
     /// Returns the outcome of an operation whose condition does not hold for `current`.
     pub(super) fn condition_failed(&mut self, current: Option<&Version>) -> OpResult<Outcome> {
-        let returned = self.returned(current)?;
-        self.is_current_omitted = returned.is_none() && current.is_some();
-        Ok(Outcome::ConditionFailed { current: returned })
+        let entry = self.response_entry(current)?;
+        self.is_current_omitted = entry.is_none() && current.is_some();
+        Ok(Outcome::ConditionFailed { current: entry })
     }
 
     /// Returns the entry of a version for the command's response; `None` if it would exceed the
     /// size limit of the response.
-    pub(super) fn returned(&mut self, version: Option<&Version>) -> Result<Option<Entry>> {
+    pub(super) fn response_entry(&mut self, version: Option<&Version>) -> Result<Option<Entry>> {
         let Some(version) = version.filter(|_| self.response_bytes_left > 0) else {
             return Ok(None);
         };
-        let entry = self.work.complete(version)?;
+        let entry = self.buffer.load_value(version)?;
         let left = self.response_bytes_left.checked_sub(entry.weight());
         self.response_bytes_left = left.unwrap_or(0);
         Ok(left.map(|_| entry))
     }
 
     pub(super) fn delete_range(&mut self, delete: &DeleteRange) -> OpResult<Outcome> {
-        self.configured()?;
-        let revision = self.work.revision;
-        // `swept` is the `EmptyInterval`. It skips the tombstones of an earlier large deletion.
-        let start = self.work.swept.skip(&delete.start);
+        self.require_config()?;
+        let revision = self.buffer.revision;
+        // Skips the tombstones of an earlier large deletion.
+        let start = self.buffer.known_empty.scan_start(&delete.start);
         let mut to_delete = self.entries_to_delete(&start, &delete.end, revision)?;
         let more = to_delete.len() > RANGE_DELETE_KEYS_MAX;
         to_delete.truncate(RANGE_DELETE_KEYS_MAX);
@@ -151,30 +151,31 @@ impl Applier<'_> {
             outcome.count = to_delete.len() as u64;
             self.remove_all(&to_delete, outcome.revision)?;
         }
-        if to_delete.len() > SKIPPED_KEYS_MIN
+        if to_delete.len() > EMPTY_INTERVAL_KEYS_MIN
             && let Some(last) = to_delete.last()
         {
-            self.work.swept.sweep(&delete.start, &last.key);
+            self.buffer.known_empty.note_emptied(&delete.start, &last.key);
         }
         Ok(Outcome::Applied(outcome))
     }
 
     pub(super) fn increment(&mut self, increment: &Increment) -> OpResult<Outcome> {
         self.check_owned(&increment.key)?;
-        let found = self.find(&increment.key)?;
-        let old = found.visible.as_ref().map(|version| self.work.complete(version)).transpose()?;
+        let found = self.lookup(&increment.key)?;
+        let old =
+            found.visible.as_ref().map(|version| self.buffer.load_value(version)).transpose()?;
         let (number, stored) = self.incremented(increment, old.as_ref())?;
         self.remove_expired(found.expired)?;
         let revision = self.next_revision();
-        let stored = self.store(stored, found.visible, revision, 0)?;
+        let stored = self.write_version(stored, found.visible, revision, 0)?;
         Ok(Outcome::Applied(Mutation { number, ..stored }))
     }
 
     /// Looks up a key at range time.
     #[inline]
-    pub(super) fn find(&mut self, key: &Bytes) -> Result<NewestVersion> {
-        let clock_ms = self.work.clock_ms;
-        Ok(match self.work.newest(key)? {
+    pub(super) fn lookup(&mut self, key: &Bytes) -> Result<NewestVersion> {
+        let clock_ms = self.buffer.clock_ms;
+        Ok(match self.buffer.newest(key)? {
             Some(version) if version.entry.is_expired(clock_ms) => {
                 NewestVersion { visible: None, expired: Some(version) }
             }
@@ -184,13 +185,17 @@ impl Applier<'_> {
 
     /// Returns the version that a put writes over `old`; `None` if the put is to keep the expiry of
     /// a key that does not exist.
-    pub(super) fn stored_by<'p>(&self, put: &'p Put, old: Option<&Version>) -> Option<Stored<'p>> {
+    pub(super) fn version_to_put<'p>(
+        &self,
+        put: &'p Put,
+        old: Option<&Version>,
+    ) -> Option<NewVersion<'p>> {
         let (lease, expires_at_ms) = if put.keeps_expiry {
             old.map(|old| (old.entry.lease, old.entry.expires_at_ms))?
         } else {
             (LeaseId(put.lease), self.expiry(put.ttl_ms))
         };
-        Some(Stored { key: &put.key, value: put.value.clone(), lease, expires_at_ms })
+        Some(NewVersion { key: &put.key, value: put.value.clone(), lease, expires_at_ms })
     }
 
     /// Returns the sum of an increment and the version that it writes.
@@ -198,7 +203,7 @@ impl Applier<'_> {
         &self,
         increment: &'i Increment,
         old: Option<&Entry>,
-    ) -> std::result::Result<(i64, Stored<'i>), Refusal> {
+    ) -> std::result::Result<(i64, NewVersion<'i>), Refusal> {
         let base = old.map_or(Ok(0), |entry| number(&entry.value))?;
         let sum = base.checked_add(increment.delta).ok_or(Refusal::Overflow)?;
         let kept = old.map_or(0, |entry| entry.expires_at_ms);
@@ -206,11 +211,11 @@ impl Applier<'_> {
             if increment.ttl_ms == 0 { kept } else { self.expiry(increment.ttl_ms) };
         let lease = old.map_or(LeaseId(0), |entry| entry.lease);
         let value = Bytes::from(sum.to_string());
-        Ok((sum, Stored { key: &increment.key, value, lease, expires_at_ms }))
+        Ok((sum, NewVersion { key: &increment.key, value, lease, expires_at_ms }))
     }
 
     fn expiry(&self, ttl_ms: u64) -> u64 {
-        if ttl_ms == 0 { 0 } else { self.work.clock_ms.saturating_add(ttl_ms) }
+        if ttl_ms == 0 { 0 } else { self.buffer.clock_ms.saturating_add(ttl_ms) }
     }
 
     /// Removes an expired key, under a revision of its own.
@@ -218,22 +223,26 @@ impl Applier<'_> {
         let Some(version) = expired else { return Ok(()) };
         let revision = self.next_revision();
         let entry = version.entry.clone();
-        self.remove(&entry, revision, 0, version.into_previous())
+        self.delete_version(&entry, revision, 0, version.into_previous())
     }
 
     /// Writes a version that replaces `old`. The caller must have checked the lease, and removed an
     /// expired version.
-    pub(super) fn store(
+    pub(super) fn write_version(
         &mut self,
-        stored: Stored<'_>,
+        stored: NewVersion<'_>,
         old: Option<Version>,
         revision: Revision,
         ordinal: u32,
     ) -> Result<Mutation> {
         let old_lease = lease_of(old.as_ref());
         let old_expiry = old.as_ref().map_or(0, |old| old.entry.expires_at_ms);
-        self.reindex(stored.key, (old_expiry, old_lease), (stored.expires_at_ms, stored.lease));
-        self.reattach(stored.key, old_lease, stored.lease)?;
+        self.update_expiry_index(
+            stored.key,
+            (old_expiry, old_lease),
+            (stored.expires_at_ms, stored.lease),
+        );
+        self.change_lease(stored.key, old_lease, stored.lease)?;
         let entry = Entry {
             key: stored.key.clone(),
             value: stored.value,
@@ -247,29 +256,29 @@ impl Applier<'_> {
         let version = entry.version;
         let existed = old.is_some();
         let previous = old.map_or(Previous::Loaded(None), Version::into_previous);
-        self.work.write(EventKind::Put, entry, ordinal, previous, existed);
+        self.buffer.write(EventKind::Put, entry, ordinal, previous, existed);
         Ok(Mutation { revision, create_revision, version, count: 1, ..Mutation::default() })
     }
 
     /// Removes a key that exists.
-    pub(super) fn remove(
+    pub(super) fn delete_version(
         &mut self,
         entry: &Entry,
         revision: Revision,
         ordinal: u32,
         previous: Previous,
     ) -> Result<()> {
-        self.reindex(&entry.key, (entry.expires_at_ms, entry.lease), (0, LeaseId(0)));
-        self.reattach(&entry.key, entry.lease, LeaseId(0))?;
+        self.update_expiry_index(&entry.key, (entry.expires_at_ms, entry.lease), (0, LeaseId(0)));
+        self.change_lease(&entry.key, entry.lease, LeaseId(0))?;
         let tombstone = Entry { key: entry.key.clone(), revision, ..Entry::default() };
-        self.work.write(EventKind::Delete, tombstone, ordinal, previous, true);
+        self.buffer.write(EventKind::Delete, tombstone, ordinal, previous, true);
         Ok(())
     }
 
     /// Removes many keys under one revision.
     pub(super) fn remove_all(&mut self, to_delete: &[Entry], revision: Revision) -> Result<()> {
         for (ordinal, entry) in (0..).zip(to_delete) {
-            self.remove(entry, revision, ordinal, Previous::OnDemand)?;
+            self.delete_version(entry, revision, ordinal, Previous::OnDemand)?;
         }
         Ok(())
     }
@@ -282,10 +291,10 @@ impl Applier<'_> {
         end: &Bytes,
         revision: Revision,
     ) -> OpResult<Vec<Entry>> {
-        let config = self.configured()?;
-        let clock_ms = self.work.clock_ms;
+        let config = self.require_config()?;
+        let clock_ms = self.buffer.clock_ms;
         let mut to_delete = Vec::new();
-        self.work.scan(start, end, revision, |mut entry| {
+        self.buffer.scan(start, end, revision, |mut entry| {
             if !entry.is_expired(clock_ms) && config.owns(&entry.key) {
                 entry.value = Bytes::new();
                 to_delete.push(entry);
@@ -296,19 +305,25 @@ impl Applier<'_> {
     }
 
     /// Updates the expiry index after a change of a key's expiry or lease.
-    pub(super) fn reindex(&mut self, key: &Bytes, old: (u64, LeaseId), new: (u64, LeaseId)) {
+    pub(super) fn update_expiry_index(
+        &mut self,
+        key: &Bytes,
+        old: (u64, LeaseId),
+        new: (u64, LeaseId),
+    ) {
         let ((old_ms, _), (new_ms, lease)) = (old, new);
         // `defect!` is true only if a test enables a seeded bug, in which the key's earlier expiry
         // stays in the index.
         if old_ms != 0 && old_ms != new_ms && !defect!(EXPIRY_INDEX_KEPT) {
-            self.work.unindex(&ExpiryEntry::new(old_ms, Subject::Key(key.clone())));
+            self.buffer.remove_expiry(&ExpiryEntry::new(old_ms, ExpirySubject::Key(key.clone())));
         }
         if new_ms != 0 && old != new {
-            self.work.index(&ExpiryEntry::new(new_ms, Subject::Key(key.clone())), lease);
+            self.buffer
+                .add_expiry(&ExpiryEntry::new(new_ms, ExpirySubject::Key(key.clone())), lease);
         }
     }
 
-    pub(super) fn reattach(&mut self, key: &Bytes, old: LeaseId, new: LeaseId) -> Result<()> {
+    pub(super) fn change_lease(&mut self, key: &Bytes, old: LeaseId, new: LeaseId) -> Result<()> {
         if old == new {
             return Ok(());
         }

@@ -27,16 +27,16 @@ use bytes::Bytes;
 use holdfast_model::limits::{RANGE_DELETE_KEYS_MAX, REQUEST_BYTES_MAX};
 use holdfast_model::{LeaseId, Revision};
 
-use super::data::SKIPPED_KEYS_MIN;
+use super::data::EMPTY_INTERVAL_KEYS_MIN;
 use super::deleted_intervals::DeletedIntervals;
-use super::transaction::{LiveState, TxnState as _};
+use super::transaction::{TxnState as _, WritableState};
 use super::{Applier, BulkDeletion, OpError, OpResult};
 use crate::command::{
     BULK_APPLY_VERSION, Comparison, ETCD_DEPTH_MAX, EtcdCompare, EtcdDelete, EtcdKeys,
     EtcdOperation, EtcdOrder, EtcdPut, EtcdRange, EtcdSort, EtcdStep, EtcdTarget, EtcdTxn, Put,
 };
 use crate::reader::successor;
-use crate::working::Visit;
+use crate::write_buffer::Visit;
 use crate::{Entry, Error, EtcdOutcome, EtcdResult, Outcome, Previous, Refusal};
 
 /// Number of entries that a sorted read may always buffer, even if its limit is lower.
@@ -51,9 +51,9 @@ const BULK_TOO_LARGE: Refusal = Refusal::Malformed {
     what: "the keys to delete exceed the limit of 512 MiB; delete them in several requests",
 };
 
-/// The parts of entries that a visit needs.
+/// The fields of entries that a visit needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Needs {
+pub(crate) enum Projection {
     /// Everything but the values, which may be left out.
     Keys,
     /// Whole entries.
@@ -63,7 +63,7 @@ pub(crate) enum Needs {
 /// The state a transaction runs on.
 pub(crate) trait EtcdTxnState {
     /// The newest revision, without changes of the transaction.
-    fn base(&self) -> Revision;
+    fn start_revision(&self) -> Revision;
     /// The oldest readable revision; 0 if nothing was compacted.
     fn compacted(&self) -> Revision;
     /// Maximum number of keys that all compares and steps of a transaction may examine together.
@@ -73,13 +73,13 @@ pub(crate) trait EtcdTxnState {
     /// Whether the transaction is a log entry. It must then have the same result whenever it is
     /// applied. It also counts keys only by visiting them, because apply limits the number of keys
     /// that it examines.
-    fn is_entry(&self) -> bool;
+    fn is_log_entry(&self) -> bool;
     /// Visits keys in order: after the steps so far, or as of a revision.
     fn visit(
         &mut self,
         keys: &EtcdKeys,
         at: Option<Revision>,
-        needs: Needs,
+        projection: Projection,
         each: &mut dyn FnMut(Entry) -> Visit,
     ) -> OpResult<()>;
     /// Returns the number of keys of `[start, end)` that a visit would show; not available
@@ -87,39 +87,38 @@ pub(crate) trait EtcdTxnState {
     fn count(&mut self, start: &Bytes, end: &Bytes, at: Option<Revision>) -> OpResult<u64>;
     /// Returns the lease of an existing key; id 0 if it has none.
     fn lease_of(&mut self, key: &Bytes) -> OpResult<Option<LeaseId>>;
-    /// Refuses a lease to which no key can be attached; `held` is the key's current one.
-    fn check_lease(&mut self, id: LeaseId, held: LeaseId) -> OpResult<()>;
+    /// Refuses a lease to which no key can be attached; `current_lease` is the key's current one.
+    fn check_lease(&mut self, id: LeaseId, current_lease: LeaseId) -> OpResult<()>;
     /// Removes a key that a step will write, if it has already expired.
-    fn clear(&mut self, key: &Bytes) -> OpResult<()>;
+    fn remove_if_expired(&mut self, key: &Bytes) -> OpResult<()>;
     /// Stores a value; returns the replaced entry if the put requests it.
     fn put(&mut self, put: &Put) -> OpResult<Option<Entry>>;
     /// Records that nothing is visible any more from `start` to `last`, inclusive, if enough keys
     /// were removed for that to save time.
-    fn swept(&mut self, start: &Bytes, last: &Bytes, keys: usize);
+    fn note_emptied(&mut self, start: &Bytes, last: &Bytes, keys: usize);
     /// Removes a visited entry; `previous` is for its event.
     fn delete(&mut self, entry: &Entry, previous: Previous) -> OpResult<()>;
     /// Removes the visited entries of an interval from `start`, and returns their number.
     fn delete_all(&mut self, start: &Bytes, to_delete: BulkDeletion) -> OpResult<u64>;
 }
 
-// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
-// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
-// error. `configured()` refuses the operation if the range has no configuration yet.
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied. An
+// `OpResult` fails with a `Refusal` for the client, or with a storage error.
 impl Applier<'_> {
     pub(super) fn etcd(&mut self, txn: &EtcdTxn) -> OpResult<Outcome> {
         // The apply version selects the semantics of commands during an upgrade.
-        if self.configured()?.apply_version < BULK_APPLY_VERSION && txn.bulk_keys_max > 0 {
+        if self.require_config()?.apply_version < BULK_APPLY_VERSION && txn.bulk_keys_max > 0 {
             // Replicas of earlier releases do not know the field, so it is ignored until all do.
             return self.etcd(&EtcdTxn { bulk_keys_max: 0, ..txn.clone() });
         }
-        let savepoint = self.work.savepoint();
+        let savepoint = self.buffer.savepoint();
         match self.run_etcd(txn) {
             Ok(outcome) => {
-                self.work.keep(savepoint);
+                self.buffer.release_savepoint(savepoint);
                 Ok(outcome.map_or(Outcome::ConditionFailed { current: None }, Outcome::Etcd))
             }
             Err(stop) => {
-                self.work.roll_back(savepoint);
+                self.buffer.roll_back(savepoint);
                 Err(stop)
             }
         }
@@ -127,20 +126,20 @@ impl Applier<'_> {
 
     /// Runs the transaction; `None` if a put is to keep the value or lease of a missing key.
     fn run_etcd(&mut self, txn: &EtcdTxn) -> OpResult<Option<EtcdOutcome>> {
-        let mut live = LiveState::new(self);
+        let mut live = WritableState::new(self);
         let Some((succeeded, results)) = evaluate_etcd(&mut live, txn)? else { return Ok(None) };
         // `ordinal` counts the changes that the transaction has made.
         let changed = live.ordinal > 0;
         if changed {
             self.next_revision();
         }
-        Ok(Some(EtcdOutcome { succeeded, revision: self.work.revision, changed, results }))
+        Ok(Some(EtcdOutcome { succeeded, revision: self.buffer.revision, changed, results }))
     }
 }
 
-impl EtcdTxnState for LiveState<'_, '_> {
-    fn base(&self) -> Revision {
-        self.applier.work.revision
+impl EtcdTxnState for WritableState<'_, '_> {
+    fn start_revision(&self) -> Revision {
+        self.applier.buffer.revision
     }
 
     fn compacted(&self) -> Revision {
@@ -156,7 +155,7 @@ impl EtcdTxnState for LiveState<'_, '_> {
         self.ordinal > 0
     }
 
-    fn is_entry(&self) -> bool {
+    fn is_log_entry(&self) -> bool {
         true
     }
 
@@ -164,21 +163,21 @@ impl EtcdTxnState for LiveState<'_, '_> {
         &mut self,
         keys: &EtcdKeys,
         at: Option<Revision>,
-        _needs: Needs,
+        _projection: Projection,
         each: &mut dyn FnMut(Entry) -> Visit,
     ) -> OpResult<()> {
         let found = match (keys, at) {
             (EtcdKeys::One(key), None) => self.get(key)?,
             (EtcdKeys::One(key), Some(revision)) => {
                 self.applier.check_owned(key)?;
-                self.applier.work.at(key, revision)?
+                self.applier.buffer.get_at(key, revision)?
             }
             (EtcdKeys::Interval(start, end), None) => {
                 return super::transaction::TxnState::visit(self, start, end, each);
             }
             (EtcdKeys::Interval(start, end), Some(revision)) => {
-                let config = self.applier.configured()?;
-                self.applier.work.scan(start, end, revision, |entry| {
+                let config = self.applier.require_config()?;
+                self.applier.buffer.scan(start, end, revision, |entry| {
                     Ok(if config.owns(&entry.key) { each(entry) } else { Visit::Continue })
                 })?;
                 return Ok(());
@@ -194,17 +193,17 @@ impl EtcdTxnState for LiveState<'_, '_> {
 
     fn lease_of(&mut self, key: &Bytes) -> OpResult<Option<LeaseId>> {
         self.applier.check_owned(key)?;
-        let visible = self.applier.find(key)?.visible;
+        let visible = self.applier.lookup(key)?.visible;
         Ok(visible.map(|version| version.entry.lease))
     }
 
-    fn check_lease(&mut self, id: LeaseId, held: LeaseId) -> OpResult<()> {
-        self.applier.check_lease(id, held)
+    fn check_lease(&mut self, id: LeaseId, current_lease: LeaseId) -> OpResult<()> {
+        self.applier.check_lease(id, current_lease)
     }
 
-    fn clear(&mut self, key: &Bytes) -> OpResult<()> {
+    fn remove_if_expired(&mut self, key: &Bytes) -> OpResult<()> {
         self.applier.check_owned(key)?;
-        let expired = self.applier.find(key)?.expired;
+        let expired = self.applier.lookup(key)?.expired;
         self.applier.remove_expired(expired)?;
         Ok(())
     }
@@ -213,9 +212,9 @@ impl EtcdTxnState for LiveState<'_, '_> {
         super::transaction::TxnState::put(self, put)
     }
 
-    fn swept(&mut self, start: &Bytes, last: &Bytes, keys: usize) {
-        if keys > SKIPPED_KEYS_MIN {
-            self.applier.work.swept.sweep(start, last);
+    fn note_emptied(&mut self, start: &Bytes, last: &Bytes, keys: usize) {
+        if keys > EMPTY_INTERVAL_KEYS_MIN {
+            self.applier.buffer.known_empty.note_emptied(start, last);
         }
     }
 
@@ -223,7 +222,7 @@ impl EtcdTxnState for LiveState<'_, '_> {
         self.write_once(&entry.key)?;
         let revision = self.revision();
         let ordinal = self.next_ordinal();
-        self.applier.remove(entry, revision, ordinal, previous)?;
+        self.applier.delete_version(entry, revision, ordinal, previous)?;
         Ok(())
     }
 
@@ -253,20 +252,20 @@ pub(crate) fn evaluate_etcd<G: EtcdTxnState>(
     if !evaluator.check(&path)? {
         return Ok(None);
     }
-    evaluator.clear(&path)?;
+    evaluator.remove_expired_keys(&path)?;
     Ok(Some((path.succeeded, evaluator.execute(&path)?)))
 }
 
 /// The branch that a transaction takes, with those of its nested transactions, in their order.
-struct Path<'t> {
+struct BranchPath<'t> {
     succeeded: bool,
     steps: &'t [EtcdStep],
-    nested: Vec<Path<'t>>,
+    nested: Vec<BranchPath<'t>>,
 }
 
 /// The result of visiting the keys of a range.
 #[derive(Default)]
-struct Gathered {
+struct RangeScanResult {
     /// The entries that may be returned, not yet sorted.
     entries: Vec<Entry>,
     /// Number of visited keys; 0 for a partial read (one with `part_bytes`).
@@ -290,7 +289,7 @@ struct Evaluator<'g, G> {
 }
 
 impl<G: EtcdTxnState> Evaluator<'_, G> {
-    fn choose<'t>(&mut self, txn: &'t EtcdTxn, depth: usize) -> OpResult<Path<'t>> {
+    fn choose<'t>(&mut self, txn: &'t EtcdTxn, depth: usize) -> OpResult<BranchPath<'t>> {
         if depth > ETCD_DEPTH_MAX {
             return Err(Refusal::Malformed { what: "transactions are nested too deeply" }.into());
         }
@@ -305,7 +304,7 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
                 nested.push(self.choose(txn, depth + 1)?);
             }
         }
-        Ok(Path { succeeded, steps, nested })
+        Ok(BranchPath { succeeded, steps, nested })
     }
 
     fn compare(&mut self, compare: &EtcdCompare) -> OpResult<bool> {
@@ -313,9 +312,12 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
         let comparison = Comparison::try_from(compare.comparison).map_err(|_| malformed)?;
         let target = compare.target.as_ref().ok_or(malformed)?;
         let (mut holds, mut seen) = (true, false);
-        let needs =
-            if matches!(target, EtcdTarget::Value(_)) { Needs::Values } else { Needs::Keys };
-        self.visit(&compare.keys(), None, needs, |entry| {
+        let projection = if matches!(target, EtcdTarget::Value(_)) {
+            Projection::Values
+        } else {
+            Projection::Keys
+        };
+        self.visit(&compare.keys(), None, projection, |entry| {
             seen = true;
             holds = compares(target, comparison, &entry);
             if holds { Visit::Continue } else { Visit::Stop }
@@ -329,7 +331,7 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
 
     /// Refuses steps that the state before the transaction does not allow, in order. Returns false
     /// if a put keeps the value or lease of a missing key.
-    fn check(&mut self, path: &Path<'_>) -> OpResult<bool> {
+    fn check(&mut self, path: &BranchPath<'_>) -> OpResult<bool> {
         let mut nested = path.nested.iter();
         for step in path.steps {
             let is_valid = match &step.operation {
@@ -350,7 +352,7 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
     }
 
     fn check_revision(&self, revision: i64) -> OpResult<()> {
-        let newest = self.state.base();
+        let newest = self.state.start_revision();
         let oldest = self.state.compacted();
         if revision > signed(newest.0) {
             return Err(Refusal::FutureRevision { newest }.into());
@@ -364,24 +366,24 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
     }
 
     fn check_put(&mut self, put: &EtcdPut) -> OpResult<bool> {
-        let held = self.state.lease_of(&put.key)?;
-        if held.is_some() {
+        let current_lease = self.state.lease_of(&put.key)?;
+        if current_lease.is_some() {
             self.charge_keys(1)?;
         }
-        self.state.check_lease(LeaseId(put.lease), held.unwrap_or_default())?;
-        Ok(held.is_some() || !put.ignore_value && !put.ignore_lease)
+        self.state.check_lease(LeaseId(put.lease), current_lease.unwrap_or_default())?;
+        Ok(current_lease.is_some() || !put.ignore_value && !put.ignore_lease)
     }
 
-    fn clear(&mut self, path: &Path<'_>) -> OpResult<()> {
+    fn remove_expired_keys(&mut self, path: &BranchPath<'_>) -> OpResult<()> {
         for step in path.steps {
             if let Some(EtcdOperation::Put(put)) = &step.operation {
-                self.state.clear(&put.key)?;
+                self.state.remove_if_expired(&put.key)?;
             }
         }
-        path.nested.iter().try_for_each(|path| self.clear(path))
+        path.nested.iter().try_for_each(|path| self.remove_expired_keys(path))
     }
 
-    fn execute(&mut self, path: &Path<'_>) -> OpResult<Vec<EtcdResult>> {
+    fn execute(&mut self, path: &BranchPath<'_>) -> OpResult<Vec<EtcdResult>> {
         let mut nested = path.nested.iter();
         let mut results = Vec::with_capacity(path.steps.len());
         for step in path.steps {
@@ -438,7 +440,7 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
         mut key_bytes: usize,
     ) -> OpResult<EtcdResult> {
         let mut to_delete = BulkDeletion::default();
-        self.visit(&delete.keys(), None, Needs::Values, |entry| {
+        self.visit(&delete.keys(), None, Projection::Values, |entry| {
             to_delete.push(&entry);
             key_bytes += entry.key.len();
             if key_bytes > BULK_KEY_BYTES_MAX { Visit::Stop } else { Visit::Continue }
@@ -461,7 +463,7 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
         let mut to_delete = Vec::new();
         let mut bytes = 0;
         let bytes_left = self.bytes_left;
-        self.visit(&delete.keys(), None, Needs::Values, |mut entry| {
+        self.visit(&delete.keys(), None, Projection::Values, |mut entry| {
             if delete.return_previous {
                 bytes += entry.weight();
             } else {
@@ -484,7 +486,7 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
             }
         }
         if let (EtcdKeys::Interval(start, _), Some(last)) = (delete.keys(), to_delete.last()) {
-            self.state.swept(&start, &last.key, to_delete.len());
+            self.state.note_emptied(&start, &last.key, to_delete.len());
         }
         let previous = if delete.return_previous { to_delete } else { Vec::new() };
         Ok(EtcdResult::DeleteRange { count, previous, revision: self.revision() })
@@ -499,7 +501,7 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
     /// is the best estimate. A replica that stopped here could never start again.
     fn range_or_current(&mut self, range: &EtcdRange) -> OpResult<EtcdResult> {
         match self.range(range) {
-            Err(OpError::Failed(Error::Compacted { .. })) if self.state.is_entry() => {
+            Err(OpError::Failed(Error::Compacted { .. })) if self.state.is_log_entry() => {
                 self.range(&EtcdRange { revision: 0, ..range.clone() })
             }
             result => result,
@@ -511,7 +513,7 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
         let order = EtcdOrder::try_from(range.order).map_err(unknown)?;
         let sort = EtcdSort::try_from(range.sort).map_err(unknown)?;
         let limit = usize::try_from(range.limit).ok().filter(|limit| *limit > 0);
-        let Gathered { mut entries, mut count, is_truncated, uncounted } =
+        let RangeScanResult { mut entries, mut count, is_truncated, uncounted } =
             self.gather(range, limit, sort, order)?;
         arrange(&mut entries, sort, order);
         let more = is_truncated || limit.is_some_and(|limit| entries.len() > limit);
@@ -534,13 +536,16 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
         limit: Option<usize>,
         sort: EtcdSort,
         order: EtcdOrder,
-    ) -> OpResult<Gathered> {
+    ) -> OpResult<RangeScanResult> {
         let part_bytes = usize::try_from(range.part_bytes).ok().filter(|bytes| *bytes > 0);
         let keys = range.keys();
         let is_interval = matches!(keys, EtcdKeys::Interval(..));
-        let can_count = is_interval && part_bytes.is_none() && !self.state.is_entry();
+        let can_count = is_interval && part_bytes.is_none() && !self.state.is_log_entry();
         if can_count && range.count_only {
-            return Ok(Gathered { uncounted: Some(range.key.clone()), ..Gathered::default() });
+            return Ok(RangeScanResult {
+                uncounted: Some(range.key.clone()),
+                ..RangeScanResult::default()
+            });
         }
         // For sorting, at most twice the number of returned entries is held in memory.
         let wanted = limit.map_or(usize::MAX, |limit| limit.saturating_add(1));
@@ -550,12 +555,13 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
         let is_plain = range.comes_sorted() && !range.is_filtered();
         let gathered_max = if is_plain { wanted } else { usize::MAX };
         let drops_values = range.keys_only && sort != EtcdSort::Value;
-        let needs = if drops_values || range.count_only { Needs::Keys } else { Needs::Values };
+        let projection =
+            if drops_values || range.count_only { Projection::Keys } else { Projection::Values };
         let is_page = can_count && gathered_max <= RESERVED_MAX;
         let mut entries = Vec::with_capacity(if is_page { gathered_max } else { 0 });
         let (mut count, mut is_truncated, mut uncounted) = (0, false, None);
         let (mut bytes, bytes_left) = (0, self.bytes_left);
-        self.visit(&keys, at(range.revision), needs, |mut entry| {
+        self.visit(&keys, at(range.revision), projection, |mut entry| {
             if part_bytes.is_some_and(|part_bytes_max| {
                 bytes >= part_bytes_max || entries.len() == gathered_max
             }) {
@@ -585,39 +591,40 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
         if bytes > bytes_left {
             return Err(too_large());
         }
-        Ok(Gathered { entries, count, is_truncated, uncounted })
+        Ok(RangeScanResult { entries, count, is_truncated, uncounted })
     }
 
     /// Returns the newest revision, or the transaction's own if it has changed something.
     fn revision(&self) -> Revision {
-        Revision(self.state.base().0 + u64::from(self.state.has_changed()))
+        Revision(self.state.start_revision().0 + u64::from(self.state.has_changed()))
     }
 
     fn entry(&mut self, key: &Bytes) -> OpResult<Option<Entry>> {
         let mut found = None;
-        self.visit(&EtcdKeys::One(key.clone()), None, Needs::Values, |entry| {
+        self.visit(&EtcdKeys::One(key.clone()), None, Projection::Values, |entry| {
             found = Some(entry);
             Visit::Continue
         })?;
         Ok(found)
     }
 
-    /// Visits keys, apart from [`DeletedIntervals`] intervals, and counts them against the budget.
+    /// Visits keys, apart from the intervals that the transaction has deleted, and counts them
+    /// against the budget.
     fn visit(
         &mut self,
         keys: &EtcdKeys,
         at: Option<Revision>,
-        needs: Needs,
+        projection: Projection,
         mut each: impl FnMut(Entry) -> Visit,
     ) -> OpResult<()> {
         let (Some(emptied), EtcdKeys::Interval(start, end), None) = (&self.emptied, keys, at)
         else {
-            return self.visit_all(keys, at, needs, each);
+            return self.visit_all(keys, at, projection, each);
         };
         let mut gap = emptied.first_gap(start, end);
         while let Some((from, to)) = gap {
             let mut is_done = to == *end;
-            self.visit_all(&EtcdKeys::Interval(from, to.clone()), None, needs, |entry| {
+            self.visit_all(&EtcdKeys::Interval(from, to.clone()), None, projection, |entry| {
                 let visit = each(entry);
                 is_done |= visit == Visit::Stop;
                 visit
@@ -635,11 +642,11 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
         &mut self,
         keys: &EtcdKeys,
         at: Option<Revision>,
-        needs: Needs,
+        projection: Projection,
         mut each: impl FnMut(Entry) -> Visit,
     ) -> OpResult<()> {
         let mut left = Some(self.keys_left);
-        self.state.visit(keys, at, needs, &mut |entry| {
+        self.state.visit(keys, at, projection, &mut |entry| {
             left = left.and_then(|left| left.checked_sub(1));
             if left.is_some() { each(entry) } else { Visit::Stop }
         })?;

@@ -42,12 +42,11 @@ const NOT_ASCENDING: &str = "a version to import is not newer than the last vers
 const COMPACTED: &str = "a version to import is older than the compacted revision of a range that \
                          was in use; import into a new keyspace";
 
-// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
-// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
-// error. `configured()` refuses the operation if the range has no configuration yet.
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied. An
+// `OpResult` fails with a `Refusal` for the client, or with a storage error.
 impl Applier<'_> {
     pub(super) fn import(&mut self, import: &Import) -> OpResult<Outcome> {
-        self.configured()?;
+        self.require_config()?;
         // This check comes first, so that a caller can query the cursor of any range without
         // changing it.
         if import.after != self.backup.cursor {
@@ -56,29 +55,29 @@ impl Applier<'_> {
         if !self.backup.is_suspended {
             return Err(Refusal::NotSuspended.into());
         }
-        // A transaction across ranges is prepared here (its `part`), holds locks, and may still
-        // write. `gives_way: false` tells the caller to retry once it has finished.
+        // A transaction across ranges is prepared here, holds locks, and may still write. The
+        // caller can retry once it has finished.
         if let Some(part) = self.transactions.parts.iter().next() {
             return Err(Refusal::Claimed { by: part.attempt.id, gives_way: false }.into());
         }
         let malformed = |_| Refusal::Malformed { what: "import breaks a limit or a rule" };
         Limits::default().import(import).map_err(malformed)?;
         let highest = import.versions.iter().map(|version| version.revision).max().unwrap_or(0);
-        let newest = self.work.revision.max(Revision(highest.max(import.revision)));
+        let newest = self.buffer.revision.max(Revision(highest.max(import.revision)));
         let compacted = Revision(import.compact_revision);
         if compacted > newest {
             return Err(Refusal::FutureRevision { newest }.into());
         }
         let mut touched = BTreeSet::new();
         let auth = self.imported_auth(import, &mut touched)?;
-        let had_no_deletions = self.backup.has_no_deletions(self.work.revision);
-        let savepoint = self.work.savepoint();
+        let had_no_deletions = self.backup.has_no_deletions(self.buffer.revision);
+        let savepoint = self.buffer.savepoint();
         if let Err(stop) = self.import_records(import, had_no_deletions) {
-            self.work.roll_back(savepoint);
+            self.buffer.roll_back(savepoint);
             return Err(stop);
         }
-        self.work.keep(savepoint);
-        self.work.revision = newest;
+        self.buffer.release_savepoint(savepoint);
+        self.buffer.revision = newest;
         if compacted > self.compacted {
             self.compact_to(compacted);
         }
@@ -87,7 +86,7 @@ impl Applier<'_> {
             touched.iter().for_each(|part| self.store_auth(part));
         }
         let has_deletions = import.versions.iter().any(KeyVersion::is_deletion);
-        let revision = self.work.revision.0;
+        let revision = self.buffer.revision.0;
         let backup = self.backup_mut();
         // A copy, which does not keep the log entry in memory.
         backup.cursor = Bytes::copy_from_slice(&import.cursor);
@@ -99,7 +98,7 @@ impl Applier<'_> {
             if had_no_deletions && !has_deletions { revision } else { u64::MAX };
         self.has_imported = true;
         // The times of the imported deletions are unknown.
-        self.has_undated_history = true;
+        self.has_unknown_deletion_times = true;
         Ok(self.restore_status(false))
     }
 
@@ -139,10 +138,10 @@ impl Applier<'_> {
         if !had_no_deletions && revision < self.compacted {
             return Err(Refusal::Malformed { what: COMPACTED }.into());
         }
-        let old = self.work.newest(key)?;
+        let old = self.buffer.newest(key)?;
         let is_outdated = match &old {
             Some(old) => old.entry.revision >= revision,
-            None => self.work.is_deleted_since(key, revision, !had_no_deletions)?,
+            None => self.buffer.is_deleted_since(key, revision, !had_no_deletions)?,
         };
         if is_outdated {
             return Err(Refusal::Malformed { what: NOT_ASCENDING }.into());
@@ -161,10 +160,10 @@ impl Applier<'_> {
         let old_expiry = old.map_or(0, |old| old.entry.expires_at_ms);
         self.check_lease(entry.lease, old_lease)?;
         // Updates the expiry index, and the key's attachment to its lease.
-        self.reindex(key, (old_expiry, old_lease), (entry.expires_at_ms, entry.lease));
-        self.reattach(key, old_lease, entry.lease)?;
+        self.update_expiry_index(key, (old_expiry, old_lease), (entry.expires_at_ms, entry.lease));
+        self.change_lease(key, old_lease, entry.lease)?;
         let kind = if version.is_deletion() { EventKind::Delete } else { EventKind::Put };
-        self.work.import(kind, entry, version.ordinal, existed);
+        self.buffer.import(kind, entry, version.ordinal, existed);
         Ok(())
     }
 }

@@ -32,10 +32,10 @@ use holdfast_lsm::Family;
 use holdfast_model::limits::RANGE_DELETE_KEYS_MAX;
 use holdfast_model::{LeaseId, RangeEpoch, Span};
 
-use super::{Applier, CLEAR_RECORDS_MIN, OpResult};
+use super::{Applier, OpResult, RANGE_TOMBSTONE_RECORDS_MIN};
 use crate::command::{LeaseGrant, LeaseRevoke, Renew, SPLITS_APPLY_VERSION, SavedLease};
 use crate::records::{
-    Attachment, ExpiryEntry, LeaseRecord, Subject, attachment_from_key, attachment_key,
+    Attachment, ExpiryEntry, ExpirySubject, LeaseRecord, attachment_from_key, attachment_key,
     attachments_of, encode_record, lease_key,
 };
 use crate::{Entry, LeaseOutcome, Outcome, Refusal, Renewal, Result};
@@ -45,9 +45,8 @@ pub(super) const FETCH_KEYS: usize = 1_000;
 /// Range time after which an overdue lease that a transaction has claimed is examined again.
 const CLAIMED_DELAY_MS: u64 = 100;
 
-// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
-// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
-// error. `configured()` refuses the operation if the range has no configuration yet.
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied. An
+// `OpResult` fails with a `Refusal` for the client, or with a storage error.
 impl Applier<'_> {
     pub(super) fn lease_grant(&mut self, grant: &LeaseGrant) -> OpResult<Outcome> {
         let id = LeaseId(grant.id);
@@ -59,7 +58,7 @@ impl Applier<'_> {
         if self.lease(id)?.is_some() {
             return Err(Refusal::LeaseExists.into());
         }
-        let expires_at_ms = self.work.clock_ms.saturating_add(grant.ttl_ms);
+        let expires_at_ms = self.buffer.clock_ms.saturating_add(grant.ttl_ms);
         let record = LeaseRecord {
             ttl_ms: grant.ttl_ms,
             expires_at_ms,
@@ -69,9 +68,10 @@ impl Applier<'_> {
             // A later restore or recovery makes the lease stale by raising `stale_below`.
             generation: self.backup.stale_below,
         };
-        self.work.index(&ExpiryEntry::new(expires_at_ms, Subject::Lease(id)), LeaseId(0));
+        self.buffer
+            .add_expiry(&ExpiryEntry::new(expires_at_ms, ExpirySubject::Lease(id)), LeaseId(0));
         self.set_lease(id, Some(&record));
-        let revision = self.work.revision;
+        let revision = self.buffer.revision;
         let ttl_ms = grant.ttl_ms;
         Ok(Outcome::Lease(LeaseOutcome { id, ttl_ms, expires_at_ms, keys_removed: 0, revision }))
     }
@@ -83,9 +83,9 @@ impl Applier<'_> {
         self.check_lease_owned(id).map_err(|_| Refusal::Malformed { what })?;
         let old = self.lease(id)?;
         if let Some(old) = &old {
-            self.work.unindex(&ExpiryEntry::new(old.indexed_ms, Subject::Lease(id)));
+            self.buffer.remove_expiry(&ExpiryEntry::new(old.indexed_ms, ExpirySubject::Lease(id)));
         }
-        let expires_at_ms = self.work.clock_ms.saturating_add(saved.ttl_ms);
+        let expires_at_ms = self.buffer.clock_ms.saturating_add(saved.ttl_ms);
         let record = LeaseRecord {
             ttl_ms: saved.ttl_ms,
             expires_at_ms,
@@ -95,7 +95,8 @@ impl Applier<'_> {
             // Stale once any restore or recovery has raised `stale_below`.
             generation: 0,
         };
-        self.work.index(&ExpiryEntry::new(expires_at_ms, Subject::Lease(id)), LeaseId(0));
+        self.buffer
+            .add_expiry(&ExpiryEntry::new(expires_at_ms, ExpirySubject::Lease(id)), LeaseId(0));
         self.set_lease(id, Some(&record));
         Ok(())
     }
@@ -107,7 +108,7 @@ impl Applier<'_> {
             let what = "a lease to remove still has keys or locks; import their deletions first";
             return Err(Refusal::Malformed { what }.into());
         }
-        self.work.unindex(&ExpiryEntry::new(record.indexed_ms, Subject::Lease(id)));
+        self.buffer.remove_expiry(&ExpiryEntry::new(record.indexed_ms, ExpirySubject::Lease(id)));
         self.set_lease(id, None);
         Ok(())
     }
@@ -115,7 +116,7 @@ impl Applier<'_> {
     pub(super) fn renew(&mut self, renew: &Renew) -> OpResult<Outcome> {
         // A lease is *foreign* if it belongs to another range. Earlier releases do not report that,
         // and the range's apply version selects the behaviour during an upgrade.
-        let reports_foreign = self.configured()?.apply_version >= SPLITS_APPLY_VERSION;
+        let reports_foreign = self.require_config()?.apply_version >= SPLITS_APPLY_VERSION;
         let mut renewals = Vec::with_capacity(renew.leases.len());
         for id in renew.leases.iter().copied().map(LeaseId) {
             let mut renewal = Renewal { id, ttl_ms: 0, expires_at_ms: 0, is_foreign: false };
@@ -124,7 +125,7 @@ impl Applier<'_> {
             } else if let Some(mut record) = self.live_lease(id)?
                 && !self.backup.is_stale(record.generation)
             {
-                record.expires_at_ms = self.work.clock_ms.saturating_add(record.ttl_ms);
+                record.expires_at_ms = self.buffer.clock_ms.saturating_add(record.ttl_ms);
                 self.set_lease(id, Some(&record));
                 renewal.ttl_ms = record.ttl_ms;
                 renewal.expires_at_ms = record.expires_at_ms;
@@ -141,12 +142,12 @@ impl Applier<'_> {
         if !defect!(FOREIGN_LEASE_RENEWED) {
             return Ok(Renewal { is_foreign: true, ..unrenewed });
         }
-        let span = std::mem::replace(&mut self.work.span, Span::ALL);
+        let span = std::mem::replace(&mut self.buffer.span, Span::ALL);
         let stored = self.live_lease(unrenewed.id);
-        self.work.span = span;
+        self.buffer.span = span;
         Ok(stored?.map_or(unrenewed, |LeaseRecord { ttl_ms, .. }| Renewal {
             ttl_ms,
-            expires_at_ms: self.work.clock_ms.saturating_add(ttl_ms),
+            expires_at_ms: self.buffer.clock_ms.saturating_add(ttl_ms),
             ..unrenewed
         }))
     }
@@ -158,34 +159,34 @@ impl Applier<'_> {
             return Err(Refusal::LeaseNotFound.into());
         };
         let keys_removed = self.end_lease(id, &record)?;
-        let revision = self.work.revision;
+        let revision = self.buffer.revision;
         Ok(Outcome::Lease(LeaseOutcome { id, ttl_ms: 0, expires_at_ms: 0, keys_removed, revision }))
     }
 
     /// Ends a lease: removes its keys in one revision, and passes its locks to their next waiters.
     /// Returns the number of removed keys.
     pub(super) fn end_lease(&mut self, id: LeaseId, record: &LeaseRecord) -> Result<u64> {
-        self.work.unindex(&ExpiryEntry::new(record.indexed_ms, Subject::Lease(id)));
+        self.buffer.remove_expiry(&ExpiryEntry::new(record.indexed_ms, ExpirySubject::Lease(id)));
         self.set_lease(id, None);
         let (first, last) = attachments_of(id);
         let (mut keys, mut locks) = (Vec::new(), Vec::new());
         let interval = (first.clone(), last.clone());
-        let attached = self.work.records(Family::Lease, interval, usize::MAX)?;
+        let attached = self.buffer.records(Family::Lease, interval, usize::MAX)?;
         let attached: Vec<_> = attached.into_iter().map(|(key, _)| key).collect();
         for attached in &attached {
             let attachment = attachment_from_key(attached)?;
-            self.count_loose(id, &attachment, -1);
+            self.count_if_separable(id, &attachment, -1);
             match attachment {
                 Attachment::Key(key) => keys.push(key),
                 Attachment::Lock(name) => locks.push(name),
             }
         }
-        self.forget_attached(attached, first, last);
+        self.delete_attachments(attached, first, last);
         keys.retain(|key| self.owns(key));
         locks.retain(|name| self.owns(name));
         let mut to_delete = Vec::with_capacity(keys.len());
         for chunk in keys.chunks(FETCH_KEYS) {
-            let entries = self.work.entries_to_delete(chunk)?.into_iter();
+            let entries = self.buffer.entries_to_delete(chunk)?.into_iter();
             // The attachments are already removed.
             to_delete.extend(entries.map(|entry| Entry { lease: LeaseId(0), ..entry }));
         }
@@ -194,48 +195,49 @@ impl Applier<'_> {
             self.remove_all(&to_delete, revision)?;
         }
         for name in locks {
-            self.lock_without_lease(&name, id)?;
+            self.remove_lease_contenders(&name, id)?;
         }
         Ok(to_delete.len() as u64)
     }
 
     /// Removes the records of all attachments, whose keys are between `first` and `last`.
-    fn forget_attached(&mut self, attached: Vec<Bytes>, first: Bytes, last: Bytes) {
-        if attached.len() >= CLEAR_RECORDS_MIN {
-            self.work.clear(Family::Lease, first, last);
+    fn delete_attachments(&mut self, attached: Vec<Bytes>, first: Bytes, last: Bytes) {
+        if attached.len() >= RANGE_TOMBSTONE_RECORDS_MIN {
+            self.buffer.delete_range(Family::Lease, first, last);
             return;
         }
         for key in attached {
-            self.work.set(Family::Lease, key, None);
+            self.buffer.set(Family::Lease, key, None);
         }
     }
 
     /// Handles a lease that is due in the expiry index: ends it, or indexes it at its
     /// current expiry.
-    pub(super) fn lease_due(&mut self, id: LeaseId) -> Result<u64> {
+    pub(super) fn expire_lease_if_due(&mut self, id: LeaseId) -> Result<u64> {
         let Some(mut record) = self.lease(id)? else { return Ok(0) };
-        if record.expires_at_ms <= self.work.clock_ms || defect!(LEASE_ENDS_AT_FIRST_EXPIRY) {
+        if record.expires_at_ms <= self.buffer.clock_ms || defect!(LEASE_ENDS_AT_FIRST_EXPIRY) {
             if !self.transactions.parts.preserve_lease(id) {
                 return self.end_lease(id, &record);
             }
-            record.indexed_ms = self.work.clock_ms.saturating_add(CLAIMED_DELAY_MS);
+            record.indexed_ms = self.buffer.clock_ms.saturating_add(CLAIMED_DELAY_MS);
         } else {
             record.indexed_ms = record.expires_at_ms;
         }
-        self.work.index(&ExpiryEntry::new(record.indexed_ms, Subject::Lease(id)), LeaseId(0));
+        self.buffer
+            .add_expiry(&ExpiryEntry::new(record.indexed_ms, ExpirySubject::Lease(id)), LeaseId(0));
         self.set_lease(id, Some(&record));
         Ok(0)
     }
 
-    /// Refuses to attach a key to a lease that is missing, expired or full; `held` is the key's
-    /// current lease.
-    pub(super) fn check_lease(&self, id: LeaseId, held: LeaseId) -> OpResult<()> {
+    /// Refuses to attach a key to a lease that is missing, expired or full; `current_lease` is the
+    /// key's current lease.
+    pub(super) fn check_lease(&self, id: LeaseId, current_lease: LeaseId) -> OpResult<()> {
         if id.0 == 0 {
             return Ok(());
         }
         let record = self.live_lease(id)?.ok_or(Refusal::LeaseNotFound)?;
         let limit = RANGE_DELETE_KEYS_MAX as u64;
-        if held != id && record.attached >= limit {
+        if current_lease != id && record.attached >= limit {
             return Err(Refusal::LeaseFull { limit }.into());
         }
         Ok(())
@@ -243,22 +245,27 @@ impl Applier<'_> {
 
     /// Like [`Applier::check_lease`], for a client's write. It also requires the key and the lease
     /// to be in the same eighth of the hash ring, if the range may split.
-    pub(super) fn check_attachment(&self, key: &Bytes, id: LeaseId, held: LeaseId) -> OpResult<()> {
-        if id != held {
+    pub(super) fn check_attachment(
+        &self,
+        key: &Bytes,
+        id: LeaseId,
+        current_lease: LeaseId,
+    ) -> OpResult<()> {
+        if id != current_lease {
             self.check_eighth(id, key)?;
         }
-        self.check_lease(id, held)
+        self.check_lease(id, current_lease)
     }
 
     /// Returns the lease if it exists and has not expired. None expires in a suspended range.
     pub(super) fn live_lease(&self, id: LeaseId) -> Result<Option<LeaseRecord>> {
-        let clock_ms = self.work.clock_ms;
+        let clock_ms = self.buffer.clock_ms;
         let is_suspended = self.backup.is_suspended;
         Ok(self.lease(id)?.filter(|record| record.expires_at_ms > clock_ms || is_suspended))
     }
 
     pub(super) fn lease(&self, id: LeaseId) -> Result<Option<LeaseRecord>> {
-        let record: Option<LeaseRecord> = self.work.record(Family::Lease, &lease_key(id))?;
+        let record: Option<LeaseRecord> = self.buffer.record(Family::Lease, &lease_key(id))?;
         Ok(record.map(|record| LeaseRecord {
             expires_at_ms: self.backup.lease_expiry_ms(record.expires_at_ms, record.ttl_ms),
             ..record
@@ -266,25 +273,25 @@ impl Applier<'_> {
     }
 
     pub(super) fn set_lease(&mut self, id: LeaseId, record: Option<&LeaseRecord>) {
-        self.work.set(Family::Lease, lease_key(id), record.map(encode_record));
+        self.buffer.set(Family::Lease, lease_key(id), record.map(encode_record));
     }
 
     pub(super) fn attach(&mut self, id: LeaseId, attachment: &Attachment) -> Result<()> {
         self.count(id, attachment, 1)?;
-        self.work.set(Family::Lease, attachment_key(id, attachment), Some(Bytes::new()));
+        self.buffer.set(Family::Lease, attachment_key(id, attachment), Some(Bytes::new()));
         Ok(())
     }
 
     pub(super) fn detach(&mut self, id: LeaseId, attachment: &Attachment) -> Result<()> {
         self.count(id, attachment, -1)?;
-        self.work.set(Family::Lease, attachment_key(id, attachment), None);
+        self.buffer.set(Family::Lease, attachment_key(id, attachment), None);
         Ok(())
     }
 
     /// Adds to a lease's number of attachments; the record of an ending lease is already removed.
     fn count(&mut self, id: LeaseId, attachment: &Attachment, change: i64) -> Result<()> {
         if let Some(mut record) = self.lease(id)? {
-            self.count_loose(id, attachment, change);
+            self.count_if_separable(id, attachment, change);
             record.attached = record.attached.saturating_add_signed(change);
             self.set_lease(id, Some(&record));
         }

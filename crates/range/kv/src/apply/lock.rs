@@ -33,12 +33,13 @@ use crate::command::{
     LOCK_WAITERS_MAX, LockAcquire, LockKeepAlive, LockRelease, STALE_LOCKS_APPLY_VERSION, Txn,
     lock_secret, owner_hash,
 };
-use crate::records::{Attachment, Contender, ExpiryEntry, LockRecord, Subject, encode_record};
+use crate::records::{
+    Attachment, Contender, ExpiryEntry, ExpirySubject, LockRecord, encode_record,
+};
 use crate::{LockGrant, LockOutcome, LockStanding, LockState, Outcome, Refusal, Result};
 
-// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
-// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
-// error.
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied. An
+// `OpResult` fails with a `Refusal` for the client, or with a storage error.
 impl Applier<'_> {
     pub(super) fn lock_acquire(&mut self, acquire: &LockAcquire) -> OpResult<Outcome> {
         // Refuses a lock whose name belongs to another range.
@@ -51,10 +52,10 @@ impl Applier<'_> {
         let mut lock = old.clone();
         // Removes an expired holder, and grants a free lock to the first live waiter.
         self.advance_queue(&acquire.name, &mut lock)?;
-        self.drop_dead_waiters(&mut lock, |contender| is_of(contender, &acquire.owner))?;
+        self.drop_dead_waiters(&mut lock, |contender| has_owner(contender, &acquire.owner))?;
         // A holder whose grant is stale gives it up by acquiring again, and can get a new one.
         if self.has_stale_holder(&lock)? {
-            lock.holder.take_if(|holder| is_of(holder, &acquire.owner));
+            lock.holder.take_if(|holder| has_owner(holder, &acquire.owner));
         }
         // Whether the caller already holds the lock or waits for it.
         let is_known = standing(&lock, &acquire.owner).is_some();
@@ -82,9 +83,9 @@ impl Applier<'_> {
         let old = self.lock(&keep.name)?;
         let mut lock = old.clone();
         self.advance_queue(&keep.name, &mut lock)?;
-        let clock_ms = self.work.clock_ms;
+        let clock_ms = self.buffer.clock_ms;
         let is_caller = |contender: &&mut Contender| {
-            is_of(contender, &keep.owner) && (keep.token == 0 || contender.token == keep.token)
+            has_owner(contender, &keep.owner) && (keep.token == 0 || contender.token == keep.token)
         };
         let is_stale = self.has_stale_holder(&lock)?;
         let mut contenders = lock.holder.iter_mut().filter(|_| !is_stale).chain(&mut lock.waiters);
@@ -112,7 +113,7 @@ impl Applier<'_> {
             // `defect!` is true only if a test enables a seeded bug, in which an old token releases
             // a newer grant.
             (release.token == 0 || contender.token == release.token || defect!(LOCK_GRANTED_TO_TWO))
-                && (is_of(contender, &release.owner)
+                && (has_owner(contender, &release.owner)
                     || release.owner.is_empty() && release.token != 0)
         };
         let waiters = lock.waiters.len();
@@ -135,10 +136,10 @@ impl Applier<'_> {
         // The current grant, as (token, holder, lease). A *slot* is a key with a lease that stands
         // for a member of an election or semaphore; its revision is its token.
         let held = if grant.is_slot {
-            let slot = self.find(name)?.visible.filter(|slot| slot.entry.lease.0 != 0);
+            let slot = self.lookup(name)?.visible.filter(|slot| slot.entry.lease.0 != 0);
             slot.map(|slot| (slot.entry.revision.0, slot.entry.lease.0, slot.entry.lease))
         } else {
-            let lock = self.lock_now(name)?;
+            let lock = self.current_lock_state(name)?;
             lock.is_held().then(|| (lock.token.0, owner_hash(&lock.owner), lock.lease))
         };
         let named =
@@ -168,7 +169,7 @@ impl Applier<'_> {
 
     /// Handles a lock that is due in the expiry index. Passes it to the next waiter, or indexes it
     /// at its current expiry.
-    pub(super) fn lock_due(&mut self, name: &Bytes) -> Result<()> {
+    pub(super) fn expire_lock_if_due(&mut self, name: &Bytes) -> Result<()> {
         let old = LockRecord { indexed_ms: 0, ..self.lock(name)? };
         let mut lock = old.clone();
         self.advance_queue(name, &mut lock)?;
@@ -176,7 +177,7 @@ impl Applier<'_> {
     }
 
     /// Removes the holder and the waiters that depended on a lease that has ended.
-    pub(super) fn lock_without_lease(&mut self, name: &Bytes, id: LeaseId) -> Result<()> {
+    pub(super) fn remove_lease_contenders(&mut self, name: &Bytes, id: LeaseId) -> Result<()> {
         let old = self.lock(name)?;
         let mut lock = old.clone();
         lock.waiters.retain(|contender| contender.lease != id.0);
@@ -209,7 +210,7 @@ impl Applier<'_> {
         let token = self.next_revision();
         contender.token = token.0;
         if contender.lease == 0 {
-            contender.expires_at_ms = self.work.clock_ms.saturating_add(contender.ttl_ms);
+            contender.expires_at_ms = self.buffer.clock_ms.saturating_add(contender.ttl_ms);
         }
         self.grants.push(LockGrant {
             name: name.clone(),
@@ -248,7 +249,7 @@ impl Applier<'_> {
 
     fn is_alive(&self, contender: &Contender) -> Result<bool> {
         if contender.lease == 0 {
-            return Ok(contender.expires_at_ms > self.work.clock_ms);
+            return Ok(contender.expires_at_ms > self.buffer.clock_ms);
         }
         Ok(self.live_lease(LeaseId(contender.lease))?.is_some())
     }
@@ -260,7 +261,7 @@ impl Applier<'_> {
             token: 0,
             ttl_ms: acquire.ttl_ms,
             expires_at_ms: if by_ttl {
-                self.work.clock_ms.saturating_add(acquire.ttl_ms)
+                self.buffer.clock_ms.saturating_add(acquire.ttl_ms)
             } else {
                 0
             },
@@ -285,7 +286,7 @@ impl Applier<'_> {
     }
 
     /// Returns the current state of a lock, without changing it.
-    pub(super) fn lock_now(&self, name: &Bytes) -> Result<LockState> {
+    pub(super) fn current_lock_state(&self, name: &Bytes) -> Result<LockState> {
         let mut lock = self.lock(name)?;
         if let Some(holder) = &lock.holder
             && !self.keeps_lock(holder)?
@@ -296,7 +297,7 @@ impl Applier<'_> {
     }
 
     fn lock(&self, name: &Bytes) -> Result<LockRecord> {
-        Ok(self.work.record(Family::Lock, name)?.unwrap_or_default())
+        Ok(self.buffer.record(Family::Lock, name)?.unwrap_or_default())
     }
 
     /// Stores a lock that was `old`, and updates the expiry index and the attachments to leases.
@@ -311,11 +312,14 @@ impl Applier<'_> {
         }
         if old.indexed_ms != lock.indexed_ms {
             if old.indexed_ms != 0 {
-                self.work.unindex(&ExpiryEntry::new(old.indexed_ms, Subject::Lock(name.clone())));
+                self.buffer.remove_expiry(&ExpiryEntry::new(
+                    old.indexed_ms,
+                    ExpirySubject::Lock(name.clone()),
+                ));
             }
             if lock.indexed_ms != 0 {
-                self.work.index(
-                    &ExpiryEntry::new(lock.indexed_ms, Subject::Lock(name.clone())),
+                self.buffer.add_expiry(
+                    &ExpiryEntry::new(lock.indexed_ms, ExpirySubject::Lock(name.clone())),
                     LeaseId(0),
                 );
             }
@@ -329,7 +333,7 @@ impl Applier<'_> {
             self.detach(*id, &Attachment::Lock(name.clone()))?;
         }
         let value = lock.holder.is_some().then(|| encode_record(&lock));
-        self.work.set(Family::Lock, name.clone(), value);
+        self.buffer.set(Family::Lock, name.clone(), value);
         Ok(())
     }
 
@@ -361,16 +365,16 @@ fn leases(lock: &LockRecord) -> Vec<LeaseId> {
 }
 
 /// Whether a holder or waiter is `owner`. Only the secret part of the ID is compared.
-fn is_of(contender: &Contender, owner: &[u8]) -> bool {
+fn has_owner(contender: &Contender, owner: &[u8]) -> bool {
     lock_secret(&contender.owner) == lock_secret(owner)
 }
 
 /// Returns the relation of `owner` to a lock, and its expiry; none if it neither holds nor waits.
 fn standing(lock: &LockRecord, owner: &Bytes) -> Option<(LockStanding, u64)> {
-    if let Some(holder) = lock.holder.as_ref().filter(|holder| is_of(holder, owner)) {
+    if let Some(holder) = lock.holder.as_ref().filter(|holder| has_owner(holder, owner)) {
         return Some((LockStanding::Held { token: Revision(holder.token) }, holder.expires_at_ms));
     }
-    let (ahead, waiter) = (0..).zip(&lock.waiters).find(|(_, waiter)| is_of(waiter, owner))?;
+    let (ahead, waiter) = (0..).zip(&lock.waiters).find(|(_, waiter)| has_owner(waiter, owner))?;
     Some((LockStanding::Waiting { ahead }, waiter.expires_at_ms))
 }
 

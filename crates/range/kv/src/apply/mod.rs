@@ -2,13 +2,12 @@
 //!
 //! An [`Applier`] lives for one batch of log entries. Each entry holds commands, and each command
 //! holds *items*, which are single operations. This file dispatches the items, and each submodule
-//! implements one group of operations. Their changes collect in a write buffer ([`Working`]), and
-//! [`Applier::finish`] turns them into one engine batch.
+//! implements one group of operations. Their changes collect in a [`WriteBuffer`],
+//! and [`Applier::finish`] turns them into one engine batch.
 //!
 //! The *span* is the interval of key hashes that the range owns. *Range time* is the replicated
-//! clock that entries carry. The *published* state is the small part that readers get from memory
-//! instead of the engine, such as the configuration and the users. To *restore* or *import* is to
-//! load data from a backup or from etcd; the range is *suspended*, and rejects clients, meanwhile.
+//! clock that entries carry. A restore *imports* data from a backup or from etcd; the range is
+//! *suspended*, and rejects clients, meanwhile.
 //!
 //! Owns: the meaning of every operation.
 //! Must never know: how the engine stores records, where entries come from.
@@ -25,17 +24,17 @@ mod auth;
 mod backup;
 mod bulk;
 mod commit;
-mod confined;
 mod data;
 mod deleted_intervals;
 mod etcd;
 mod expire;
 mod import;
 mod lease;
+mod legacy_txn;
 mod lock;
 mod range;
-mod reach;
 mod session;
+mod span_overlap;
 mod split;
 mod stale_grants;
 mod transaction;
@@ -54,24 +53,24 @@ use crate::backup_state::BackupState;
 use crate::command::{Command, Envelope, Item, Operation, RECALL_BIT, RUNS_APPLY_VERSION, User};
 use crate::deletion_times::DeletionTimes;
 use crate::empty_interval::EmptyInterval;
-use crate::loose::Loose;
 use crate::progress::{applied_record, membership_record};
-use crate::reader::Published;
+use crate::reader::RangeMetadata;
 use crate::records::{
-    APPLIED, ExpiryFloors, LOOSE, MEMBERSHIP, RUNS, RevisionSample, encode_record,
+    APPLIED, ExpiryFloors, MEMBERSHIP, RUNS, RevisionSample, SPLIT_HAZARDS, encode_record,
 };
-use crate::runs::Runs;
+use crate::runs::LeaderRuns;
 use crate::sessions::Sessions;
+use crate::split_hazards::SplitHazards;
 use crate::tally::Tally;
 use crate::transactions::Transactions;
-use crate::working::Working;
+use crate::write_buffer::WriteBuffer;
 pub(crate) use bulk::BulkDeletion;
 use commit::CommitChanges;
-pub use confined::KeyEighths;
-pub(crate) use etcd::{EtcdTxnState, Needs, evaluate_etcd};
+pub(crate) use etcd::{EtcdTxnState, Projection, evaluate_etcd};
+pub use legacy_txn::KeyEighths;
 pub(crate) use lock::state_of;
 pub(crate) use range::compactable;
-pub(crate) use split::Half;
+pub(crate) use split::SplitHalf;
 pub use transaction::fit_wide_reads;
 
 use crate::{
@@ -80,7 +79,7 @@ use crate::{
 };
 
 /// Deletions of at least this many records of an internal column family use one range tombstone.
-const CLEAR_RECORDS_MIN: usize = 64;
+const RANGE_TOMBSTONE_RECORDS_MIN: usize = 64;
 
 /// The reason why an operation ends early.
 pub(crate) enum OpError {
@@ -108,7 +107,7 @@ pub(crate) type OpResult<T> = std::result::Result<T, OpError>;
 /// The state of the range while entries are applied, with their effects.
 pub(crate) struct Applier<'a> {
     /// The write buffer, which also holds the current revision and range time.
-    work: Working<'a>,
+    buffer: WriteBuffer<'a>,
     /// The stored results of each client's writes, by which retries are recognized.
     sessions: &'a mut Sessions,
     /// `None` until the range is configured. Each `*_changed` flag means that these entries have
@@ -119,13 +118,13 @@ pub(crate) struct Applier<'a> {
     compacted: Revision,
     compacted_changed: bool,
     /// Samples of the revision at past times, which drive the compaction of history.
-    marks: Cow<'a, [RevisionSample]>,
-    marks_changed: bool,
+    revision_samples: Cow<'a, [RevisionSample]>,
+    samples_changed: bool,
     /// The approximate wall times of past deletions. This and the other `Cow`s are borrowed until
     /// they change.
     deletions: Cow<'a, Arc<DeletionTimes>>,
     /// Whether the current entry adds history whose deletion times are unknown, as an import does.
-    has_undated_history: bool,
+    has_unknown_deletion_times: bool,
     /// The raised etcd alarms, sorted by kind and member.
     alarms: Vec<Alarm>,
     alarms_changed: bool,
@@ -141,20 +140,18 @@ pub(crate) struct Applier<'a> {
     commits: CommitChanges,
     /// The claims (transaction locks) of the current command's items that hit a conflict, and the
     /// refusal that they got.
-    deferred: Option<Box<(Claims, Refusal)>>,
+    blocked_claims: Option<Box<(Claims, Refusal)>>,
     /// The client ID and sequence number of the command that commits a transaction across ranges.
     /// Only the simulation's checks use it.
     deciding_request: Option<(u128, u64)>,
     /// The split that created the range, and its own latest split.
     lineage: Lineage,
     /// The latest leaders, each with the index of its first entry.
-    runs: Cow<'a, Arc<Runs>>,
+    runs: Cow<'a, Arc<LeaderRuns>>,
     /// Whether these entries have split the range.
     has_split: bool,
-    /// The counts of keys and locks that a split could separate from their leases, and the flags
-    /// for transactions whose keys it could separate (both called *loose*), as of before these
-    /// entries.
-    loose_before: Loose,
+    /// The leases and transactions that a split could break, as of before these entries.
+    hazards_before: SplitHazards,
     /// Whether a restore has suspended the range or raised its revision, which cancels its watches.
     ends_watches: bool,
     has_imported: bool,
@@ -180,7 +177,7 @@ pub(crate) struct Applier<'a> {
 }
 
 /// The effects of entries, ready for the engine, watchers and waiting callers.
-pub(crate) struct Changes {
+pub(crate) struct ApplyChanges {
     pub batch: Batch,
     pub point: ReadPoint,
     pub lag_ms: Option<i64>,
@@ -193,56 +190,56 @@ pub(crate) struct Changes {
     pub has_split: bool,
     pub has_imported: bool,
     pub commits: CommitChanges,
-    /// Set if the state that readers get from memory has changed.
-    pub published: Option<Published>,
+    /// Set if the metadata that readers get from memory has changed.
+    pub metadata: Option<RangeMetadata>,
     /// The earliest entry added to the expiry index.
     pub due_ms: Option<u64>,
     /// The earliest one of a lease, lock or session.
     pub urgent_due_ms: Option<u64>,
     /// The times at which scans of the expiry index start, to skip tombstones.
     pub floors: ExpiryFloors,
-    pub unindexed: u64,
-    pub has_unindexed_keys: bool,
+    pub expiry_removals: u64,
+    pub has_key_expiry_removals: bool,
     /// A key interval that is known to be empty, which scans skip.
-    pub swept: EmptyInterval,
+    pub known_empty: EmptyInterval,
 }
 
 impl<'a> Applier<'a> {
-    /// Starts from the state in `work`.
+    /// Starts from the state in `buffer`.
     pub fn new(
-        mut work: Working<'a>,
+        mut buffer: WriteBuffer<'a>,
         sessions: &'a mut Sessions,
-        published: &'a Published,
+        metadata: &'a RangeMetadata,
         lag_ms: Option<i64>,
         tally: Tally,
     ) -> Self {
-        sessions.apply_version = published.config.map_or(0, |config| config.apply_version);
-        (work.span, work.loose) = (published.span(), published.loose);
+        sessions.apply_version = metadata.config.map_or(0, |config| config.apply_version);
+        (buffer.span, buffer.split_hazards) = (metadata.span(), metadata.split_hazards);
         Self {
-            work,
+            buffer,
             sessions,
-            config: published.config,
+            config: metadata.config,
             config_changed: false,
-            compacted: published.compacted,
+            compacted: metadata.compacted,
             compacted_changed: false,
-            marks: Cow::Borrowed(&published.marks),
-            marks_changed: false,
-            deletions: Cow::Borrowed(&published.deletions),
-            has_undated_history: false,
-            alarms: published.alarms.clone(),
+            revision_samples: Cow::Borrowed(&metadata.revision_samples),
+            samples_changed: false,
+            deletions: Cow::Borrowed(&metadata.deletions),
+            has_unknown_deletion_times: false,
+            alarms: metadata.alarms.clone(),
             alarms_changed: false,
-            auth: published.auth.clone(),
+            auth: metadata.auth.clone(),
             auth_changed: false,
-            backup: Cow::Borrowed(&published.backup),
+            backup: Cow::Borrowed(&metadata.backup),
             backup_changed: false,
-            transactions: Cow::Borrowed(&published.transactions),
+            transactions: Cow::Borrowed(&metadata.transactions),
             commits: CommitChanges::default(),
-            deferred: None,
+            blocked_claims: None,
             deciding_request: None,
-            lineage: published.lineage,
-            runs: Cow::Borrowed(&published.runs),
+            lineage: metadata.lineage,
+            runs: Cow::Borrowed(&metadata.runs),
             has_split: false,
-            loose_before: published.loose,
+            hazards_before: metadata.split_hazards,
             ends_watches: false,
             has_imported: false,
             grants: Vec::new(),
@@ -262,34 +259,36 @@ impl<'a> Applier<'a> {
         mut self,
         last: LogPosition,
         membership: Option<&(LogPosition, Bytes)>,
-    ) -> Result<Changes> {
-        self.store_marks();
+    ) -> Result<ApplyChanges> {
+        self.store_revision_samples();
         self.store_backup();
-        let (loose, loose_changed) = (self.work.loose, self.store_loose());
-        let changed = self.has_changed_published() || loose_changed;
-        self.sessions.store(&mut self.work);
-        let revision = self.work.revision;
-        let clock_ms = self.work.clock_ms;
+        let (split_hazards, hazards_changed) =
+            (self.buffer.split_hazards, self.store_split_hazards());
+        let changed = self.has_changed_metadata() || hazards_changed;
+        self.sessions.store(&mut self.buffer);
+        let revision = self.buffer.revision;
+        let clock_ms = self.buffer.clock_ms;
         let point = ReadPoint { revision, index: last.index, clock_ms };
         let mut tally = self.tally;
-        self.work.count_changes(&mut tally)?;
+        self.buffer.count_changes(&mut tally)?;
         let version = self.sessions.apply_version;
         let record =
-            applied_record(&mut self.work.arena, last, point, self.lag_ms, &tally, version);
-        self.work.set(Family::Meta, APPLIED, Some(record));
+            applied_record(&mut self.buffer.arena, last, point, self.lag_ms, &tally, version);
+        self.buffer.set(Family::Meta, APPLIED, Some(record));
         if let Some((position, membership)) = membership {
             let record = membership_record(*position, membership);
-            self.work.set(Family::Meta, MEMBERSHIP, Some(record));
+            self.buffer.set(Family::Meta, MEMBERSHIP, Some(record));
         }
-        let floors = self.work.floors;
-        let (unindexed, has_unindexed_keys) = (self.work.unindexed, self.work.has_unindexed_keys);
+        let floors = self.buffer.floors;
+        let (expiry_removals, has_key_expiry_removals) =
+            (self.buffer.expiry_removals, self.buffer.has_key_expiry_removals);
         let is_some = |earliest_ms: &u64| *earliest_ms != u64::MAX;
-        let due_ms = Some(self.work.earliest_due_ms).filter(is_some);
-        let urgent_due_ms = Some(self.work.earliest_urgent_ms).filter(is_some);
-        let Self { config, compacted, marks, alarms, auth, backup, .. } = self;
-        let swept = std::mem::take(&mut self.work.swept);
-        let (batch, events) = self.work.into_batch(last.index.0);
-        Ok(Changes {
+        let due_ms = Some(self.buffer.earliest_due_ms).filter(is_some);
+        let urgent_due_ms = Some(self.buffer.earliest_urgent_ms).filter(is_some);
+        let Self { config, compacted, revision_samples, alarms, auth, backup, .. } = self;
+        let known_empty = std::mem::take(&mut self.buffer.known_empty);
+        let (batch, events) = self.buffer.into_batch(last.index.0);
+        Ok(ApplyChanges {
             batch,
             point,
             lag_ms: self.lag_ms,
@@ -302,11 +301,11 @@ impl<'a> Applier<'a> {
             has_split: self.has_split,
             has_imported: self.has_imported,
             commits: self.commits,
-            published: changed.then(|| Published {
+            metadata: changed.then(|| RangeMetadata {
                 since: last.index,
                 config,
                 compacted,
-                marks: marks.into_owned(),
+                revision_samples: revision_samples.into_owned(),
                 deletions: self.deletions.into_owned(),
                 alarms,
                 auth,
@@ -314,20 +313,20 @@ impl<'a> Applier<'a> {
                 transactions: self.transactions.into_owned(),
                 lineage: self.lineage,
                 runs: self.runs.into_owned(),
-                loose,
+                split_hazards,
             }),
             due_ms,
             urgent_due_ms,
             floors,
-            unindexed,
-            has_unindexed_keys,
-            swept,
+            expiry_removals,
+            has_key_expiry_removals,
+            known_empty,
         })
     }
 
-    /// Whether the state that readers get from memory has changed.
-    fn has_changed_published(&self) -> bool {
-        self.marks_changed
+    /// Whether the metadata that readers get from memory has changed.
+    fn has_changed_metadata(&self) -> bool {
+        self.samples_changed
             || matches!(self.deletions, Cow::Owned(_))
             || self.config_changed
             || self.compacted_changed
@@ -339,17 +338,17 @@ impl<'a> Applier<'a> {
     }
 
     /// Stores the obstacles to a split if they have changed, and returns whether they have.
-    fn store_loose(&mut self) -> bool {
-        let has_changed = self.work.loose != self.loose_before;
+    fn store_split_hazards(&mut self) -> bool {
+        let has_changed = self.buffer.split_hazards != self.hazards_before;
         if has_changed {
-            let record = self.work.loose.to_record();
-            self.work.set(Family::Meta, LOOSE, record.as_ref().map(encode_record));
+            let record = self.buffer.split_hazards.to_record();
+            self.buffer.set(Family::Meta, SPLIT_HAZARDS, record.as_ref().map(encode_record));
         }
         has_changed
     }
 
-    /// Records a change of the leader before an entry is applied; see [`Runs::after`].
-    pub fn note_run(
+    /// Records a change of the leader before an entry is applied; see [`LeaderRuns::after`].
+    pub fn record_leader_run(
         &mut self,
         previous: Option<LogPosition>,
         position: LogPosition,
@@ -362,14 +361,14 @@ impl<'a> Applier<'a> {
         }
     }
 
-    fn set_runs(&mut self, runs: Runs) {
-        self.work.set(Family::Meta, RUNS, Some(encode_record(&runs)));
+    fn set_runs(&mut self, runs: LeaderRuns) {
+        self.buffer.set(Family::Meta, RUNS, Some(encode_record(&runs)));
         self.runs = Cow::Owned(Arc::new(runs));
     }
 
     /// Returns the newest revision.
     pub fn revision(&self) -> Revision {
-        self.work.revision
+        self.buffer.revision
     }
 
     /// Applies one entry. Returns one outcome per command and item, and the revision after each
@@ -381,7 +380,7 @@ impl<'a> Applier<'a> {
     ) -> Result<(PerCommand<Vec<Outcome>>, PerCommand<Revision>)> {
         self.term = position.term.0;
         self.begin_entry(position.index.0, envelope.stamp_ms, envelope.lag_ms);
-        let before = self.work.revision;
+        let before = self.buffer.revision;
         let capacity = if self.responds { envelope.commands.len() } else { 0 };
         let (mut outcomes, mut revisions) =
             (PerCommand::with_capacity(capacity), PerCommand::with_capacity(capacity));
@@ -392,7 +391,7 @@ impl<'a> Applier<'a> {
                 revisions.push(revision);
             }
         }
-        self.date_deletions(before);
+        self.record_deletion_times(before);
         Ok((outcomes, revisions))
     }
 
@@ -400,9 +399,9 @@ impl<'a> Applier<'a> {
     fn begin_entry(&mut self, index: u64, stamp_ms: u64, lag_ms: Option<i64>) {
         self.index = index;
         self.lag_ms = lag_ms;
-        if stamp_ms > self.work.clock_ms {
-            self.work.clock_ms = stamp_ms;
-            self.mark();
+        if stamp_ms > self.buffer.clock_ms {
+            self.buffer.clock_ms = stamp_ms;
+            self.sample_revision();
             self.expire_marks();
         }
     }
@@ -410,7 +409,7 @@ impl<'a> Applier<'a> {
     fn command(&mut self, command: Command) -> Result<(Vec<Outcome>, Revision)> {
         let Command { session, items, user, epoch } = command;
         self.response_bytes_left = if self.responds { REQUEST_BYTES_MAX } else { 0 };
-        (self.retried_revision, self.deferred, self.deciding_request) = (None, None, None);
+        (self.retried_revision, self.blocked_claims, self.deciding_request) = (None, None, None);
         let outcomes = match session {
             Some(tag) if self.is_recall(epoch) => self.recall(tag, items, user.as_ref())?,
             _ if epoch != 0 && self.config.is_none_or(|config| config.epoch.0 != epoch) => {
@@ -421,7 +420,7 @@ impl<'a> Applier<'a> {
         };
         // A retry gets the revision of the first attempt.
         let retried_revision = self.retried_revision.filter(|_| outcomes.len() == 1);
-        Ok((outcomes, retried_revision.unwrap_or(self.work.revision)))
+        Ok((outcomes, retried_revision.unwrap_or(self.buffer.revision)))
     }
 
     /// Whether the epoch of a command marks it as a [recall](Command::recall_at) for the range's
@@ -451,7 +450,7 @@ impl<'a> Applier<'a> {
         let Some(operation) = item.operation else {
             return Ok(Outcome::Refused(Refusal::Malformed { what: "operation is missing" }));
         };
-        if self.has_split_before() && self.reach(&operation).has_foreign {
+        if self.has_split_before() && self.span_overlap(&operation).has_foreign {
             return Ok(Outcome::Refused(self.wrong_span()));
         }
         let outcome = into_outcome(self.outside_session(operation, user))?;
@@ -520,7 +519,7 @@ impl<'a> Applier<'a> {
         if !self.transactions.parts.is_empty() {
             self.check_claims(operation)?;
         }
-        let before = self.work.revision;
+        let before = self.buffer.revision;
         let result = match operation {
             Operation::Put(put) => self.put(put),
             Operation::Delete(delete) => self.delete(delete),
@@ -538,13 +537,13 @@ impl<'a> Applier<'a> {
         if matches!(result, Ok(Outcome::ConditionFailed { .. }) | Err(OpError::Refused(_)))
             && !matches!(operation, Operation::LockAcquire(_) | Operation::LockKeepAlive(_))
         {
-            assert_eq!(self.work.revision, before, "a refused operation makes no revision");
+            assert_eq!(self.buffer.revision, before, "a refused operation makes no revision");
         }
         result
     }
 
     /// Returns the range's configuration; a range that was never configured serves nothing.
-    fn configured(&self) -> std::result::Result<RangeConfig, Refusal> {
+    fn require_config(&self) -> std::result::Result<RangeConfig, Refusal> {
         self.config.ok_or(Refusal::WrongSpan { epoch: RangeEpoch(0) })
     }
 
@@ -555,14 +554,14 @@ impl<'a> Applier<'a> {
 
     /// Refuses a key outside the range's span.
     fn check_owned(&self, key: &[u8]) -> std::result::Result<(), Refusal> {
-        let config = self.configured()?;
+        let config = self.require_config()?;
         if config.owns(key) { Ok(()) } else { Err(Refusal::WrongSpan { epoch: config.epoch }) }
     }
 
     /// Advances to the next revision.
     fn next_revision(&mut self) -> Revision {
-        self.work.revision = Revision(self.work.revision.0 + 1);
-        self.work.revision
+        self.buffer.revision = Revision(self.buffer.revision.0 + 1);
+        self.buffer.revision
     }
 }
 

@@ -5,8 +5,8 @@
 //! unreadable. Both are stored in `Family::Meta`, the column family for the range's own state.
 //!
 //! A range that retains its history for a duration must translate that duration into a revision. So
-//! it records *marks*: periodic samples of its revision and its range time, the replicated clock.
-//! With a retention of one hour and the marks (9:00, revision 100) and (9:02, revision 130), the
+//! it periodically records a sample of its revision and its range time, the replicated clock. With
+//! a retention of one hour and the samples (9:00, revision 100) and (9:02, revision 130), the
 //! leader may compact to revision 100 at 10:01.
 
 use std::borrow::Cow;
@@ -21,21 +21,21 @@ use super::{Applier, OpResult};
 use crate::command::{Compact, Configure, DELETION_TIMES_APPLY_VERSION, SPLITS_APPLY_VERSION};
 use crate::deletion_times::{DeletionTimes, EntryTime};
 use crate::empty_interval::EmptyInterval;
-use crate::loose::Loose;
 use crate::records::{
-    COMPACTED, CompactedRecord, DELETIONS, MARKS, MarksRecord, RANGE_CONFIG, RevisionSample,
-    encode_record,
+    COMPACTED, CompactedRecord, DELETIONS, RANGE_CONFIG, REVISION_SAMPLES, RevisionSample,
+    RevisionSamplesRecord, encode_record,
 };
+use crate::split_hazards::SplitHazards;
 use crate::tally::Tally;
 use crate::{Outcome, RangeConfig, Refusal};
 
-/// Number of marks within the retention time of history.
-const MARKS_PER_HISTORY: u64 = 32;
-/// Minimum range time between two marks.
-const MARK_SPACING_MIN: Duration = Duration::from_secs(1);
-/// Maximum number of marks kept: those of one retention time, and as many that a late compaction
+/// Number of samples within the retention time of history.
+const SAMPLES_PER_HISTORY: u64 = 32;
+/// Minimum range time between two samples.
+const SAMPLE_SPACING_MIN: Duration = Duration::from_secs(1);
+/// Maximum number of samples kept: those of one retention time, and as many that a late compaction
 /// has not dropped.
-const MARKS_MAX: usize = 2 * MARKS_PER_HISTORY as usize;
+const SAMPLES_MAX: usize = 2 * SAMPLES_PER_HISTORY as usize;
 
 impl RangeConfig {
     /// Returns the configuration that `configure` sets; none if its span is invalid.
@@ -59,9 +59,8 @@ impl RangeConfig {
     }
 }
 
-// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
-// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
-// error. `configured()` refuses the operation if the range has no configuration yet.
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied. An
+// `OpResult` fails with a `Refusal` for the client, or with a storage error.
 impl Applier<'_> {
     pub(super) fn configure(&mut self, configure: &Configure) -> OpResult<Outcome> {
         let current = self.config;
@@ -83,9 +82,9 @@ impl Applier<'_> {
         }
         config.may_split &= config.apply_version >= SPLITS_APPLY_VERSION;
         // From `DELETION_TIMES_APPLY_VERSION` on, the range records when keys were deleted, for
-        // `holdfast undelete` (`dates_deletions`). Earlier history has no such times: it is
-        // *undated*.
-        self.has_undated_history |= !self.dates_deletions() && self.work.revision > Revision(1);
+        // `holdfast undelete`. Earlier history has no such times.
+        self.has_unknown_deletion_times |=
+            !self.records_deletion_times() && self.buffer.revision > Revision(1);
         self.set_config(config);
         // `defect!` is true only if a test enables a seeded bug, in which prepared transactions
         // survive a change of the span.
@@ -94,13 +93,13 @@ impl Applier<'_> {
             // Some of their keys may now belong to another range.
             self.abort_parts()?;
         }
-        // A key or lock must stay in the range of its lease. It is *loose* if its hash differs from
-        // the lease's, so that a split could separate them. Only a range that may split counts
-        // those, and counts them again when it gets that permission or a new span.
+        // A key or lock must stay in the range of its lease. Only a range that may split counts
+        // those that a split could separate from it, and counts them again when it gets that
+        // permission or a new span.
         if !config.may_split {
-            self.work.loose = Loose::default();
+            self.buffer.split_hazards = SplitHazards::default();
         } else if current.is_none_or(|current| !current.may_split || current.span != config.span) {
-            self.work.loose = self.scan_loose()?;
+            self.buffer.split_hazards = self.scan_split_hazards()?;
         }
         Ok(Outcome::Configured(config))
     }
@@ -114,20 +113,20 @@ impl Applier<'_> {
         self.sessions.apply_version = config.apply_version;
         self.config = Some(config);
         self.config_changed = true;
-        self.work.span = config.span;
+        self.buffer.span = config.span;
         // Forget the interval that is known to be empty: the new span may have keys in it.
-        self.work.swept = EmptyInterval::default();
-        self.work.set(Family::Meta, RANGE_CONFIG, Some(encode_record(&config.to_configure())));
+        self.buffer.known_empty = EmptyInterval::default();
+        self.buffer.set(Family::Meta, RANGE_CONFIG, Some(encode_record(&config.to_configure())));
     }
 
     pub(super) fn compact(&mut self, compact: &Compact) -> OpResult<Outcome> {
-        self.configured()?;
+        self.require_config()?;
         let revision = Revision(compact.revision);
         if revision <= self.compacted {
             return Err(Refusal::Compacted { oldest: self.compacted }.into());
         }
-        if revision > self.work.revision {
-            return Err(Refusal::FutureRevision { newest: self.work.revision }.into());
+        if revision > self.buffer.revision {
+            return Err(Refusal::FutureRevision { newest: self.buffer.revision }.into());
         }
         self.compact_to(revision);
         Ok(Outcome::Compacted { oldest: revision })
@@ -136,81 +135,83 @@ impl Applier<'_> {
     /// Raises the compacted revision.
     pub(super) fn compact_to(&mut self, revision: Revision) {
         assert!(revision > self.compacted, "the compacted revision only increases");
-        assert!(revision <= self.work.revision, "the newest revision stays readable");
+        assert!(revision <= self.buffer.revision, "the newest revision stays readable");
         self.compacted = revision;
         self.compacted_changed = true;
         let record = CompactedRecord { revision: revision.0 };
-        self.work.set(Family::Meta, COMPACTED, Some(encode_record(&record)));
-        // The last mark stays, so that the next one keeps the minimum spacing from it.
-        let obsolete = self.marks.iter().take_while(|mark| mark.revision < revision.0).count();
-        let obsolete = obsolete.min(self.marks.len().saturating_sub(1));
-        self.marks.to_mut().drain(..obsolete);
-        self.marks_changed |= obsolete > 0;
+        self.buffer.set(Family::Meta, COMPACTED, Some(encode_record(&record)));
+        // The last sample stays, so that the next one keeps the minimum spacing from it.
+        let obsolete =
+            self.revision_samples.iter().take_while(|sample| sample.revision < revision.0).count();
+        let obsolete = obsolete.min(self.revision_samples.len().saturating_sub(1));
+        self.revision_samples.to_mut().drain(..obsolete);
+        self.samples_changed |= obsolete > 0;
     }
 
     /// Records the revision that is current at this entry's time, before the entry changes it.
-    pub(super) fn mark(&mut self) {
+    pub(super) fn sample_revision(&mut self) {
         let Some(RangeConfig { history: History::Duration(kept), .. }) = self.config else {
-            self.marks_changed |= !self.marks.is_empty();
-            self.marks.to_mut().clear();
+            self.samples_changed |= !self.revision_samples.is_empty();
+            self.revision_samples.to_mut().clear();
             return;
         };
-        let mark = RevisionSample { clock_ms: self.work.clock_ms, revision: self.work.revision.0 };
-        if let Some(last) = self.marks.last() {
+        let sample =
+            RevisionSample { clock_ms: self.buffer.clock_ms, revision: self.buffer.revision.0 };
+        if let Some(last) = self.revision_samples.last() {
             let due_ms = last.clock_ms.saturating_add(spacing_ms(kept));
-            if mark.clock_ms < due_ms || mark.revision == last.revision {
+            if sample.clock_ms < due_ms || sample.revision == last.revision {
                 return;
             }
         }
-        if self.marks.len() >= MARKS_MAX {
-            self.marks.to_mut().remove(0);
+        if self.revision_samples.len() >= SAMPLES_MAX {
+            self.revision_samples.to_mut().remove(0);
         }
-        self.marks.to_mut().push(mark);
-        self.marks_changed = true;
+        self.revision_samples.to_mut().push(sample);
+        self.samples_changed = true;
     }
 
     /// Records the time of the deletions of the current entry, which began at revision `before`.
-    pub(super) fn date_deletions(&mut self, before: Revision) {
-        let has_undated_history = std::mem::take(&mut self.has_undated_history);
-        if !self.dates_deletions() {
+    pub(super) fn record_deletion_times(&mut self, before: Revision) {
+        let has_unknown_deletion_times = std::mem::take(&mut self.has_unknown_deletion_times);
+        if !self.records_deletion_times() {
             return;
         }
-        let clock_ms = self.work.clock_ms;
+        let clock_ms = self.buffer.clock_ms;
         let wall_ms = self.lag_ms.map(|lag_ms| clock_ms.saturating_add_signed(lag_ms));
         let now = EntryTime { clock_ms, wall_ms };
-        let changed = if has_undated_history {
+        let changed = if has_unknown_deletion_times {
             Some(DeletionTimes::unknown_until(now))
         } else {
-            self.deletions.after_entry(self.work.first_deletion_after(before), now)
+            self.deletions.after_entry(self.buffer.first_deletion_after(before), now)
         };
         if let Some(deletions) = changed {
-            self.work.set(Family::Meta, DELETIONS, Some(encode_record(&deletions.to_record())));
+            self.buffer.set(Family::Meta, DELETIONS, Some(encode_record(&deletions.to_record())));
             self.deletions = Cow::Owned(Arc::new(deletions));
         }
     }
 
-    fn dates_deletions(&self) -> bool {
+    fn records_deletion_times(&self) -> bool {
         self.config.is_some_and(|config| config.apply_version >= DELETION_TIMES_APPLY_VERSION)
     }
 
-    /// Stores the marks if they have changed.
-    pub(super) fn store_marks(&mut self) {
-        if self.marks_changed {
-            let record = MarksRecord { marks: self.marks.to_vec() };
-            self.work.set(Family::Meta, MARKS, Some(encode_record(&record)));
+    /// Stores the revision samples if they have changed.
+    pub(super) fn store_revision_samples(&mut self) {
+        if self.samples_changed {
+            let record = RevisionSamplesRecord { revision_samples: self.revision_samples.to_vec() };
+            self.buffer.set(Family::Meta, REVISION_SAMPLES, Some(encode_record(&record)));
         }
     }
 }
 
 fn spacing_ms(kept: Duration) -> u64 {
-    (millis(kept) / MARKS_PER_HISTORY).max(millis(MARK_SPACING_MIN))
+    (millis(kept) / SAMPLES_PER_HISTORY).max(millis(SAMPLE_SPACING_MIN))
 }
 
 /// Returns the revision to which the retention setting allows compaction at range time `now_ms`;
 /// `None` if there is nothing to drop.
 pub(crate) fn compactable(
     history: History,
-    marks: &[RevisionSample],
+    revision_samples: &[RevisionSample],
     point: ReadPoint,
     compacted: Revision,
     now_ms: u64,
@@ -223,10 +224,10 @@ pub(crate) fn compactable(
         History::Duration(kept) => {
             let kept_ms = millis(kept);
             let horizon_ms = now_ms.checked_sub(kept_ms)?;
-            let mark = marks.iter().rev().find(|mark| mark.clock_ms <= horizon_ms);
+            let sample = revision_samples.iter().rev().find(|sample| sample.clock_ms <= horizon_ms);
             // Nothing has changed since the horizon.
             let idle = (point.clock_ms <= horizon_ms).then_some(newest);
-            idle.or(mark.map(|mark| mark.revision))
+            idle.or(sample.map(|sample| sample.revision))
         }
     };
     // Before revision 2 there is nothing to drop.
@@ -239,11 +240,11 @@ mod tests {
 
     #[test]
     fn nothing_younger_than_the_history_is_compactable() {
-        let marks: Vec<RevisionSample> =
+        let revision_samples: Vec<RevisionSample> =
             (1..=5).map(|i| RevisionSample { clock_ms: i * 1_000, revision: i * 10 }).collect();
         let history = History::Duration(Duration::from_millis(2_500));
         let point = ReadPoint { revision: Revision(99), clock_ms: 70_000, ..ReadPoint::default() };
-        let at = |now_ms| compactable(history, &marks, point, Revision(10), now_ms);
+        let at = |now_ms| compactable(history, &revision_samples, point, Revision(10), now_ms);
         assert_eq!(at(2_000), None, "before one history has passed");
         assert_eq!(at(3_600), None, "the mark at 1 s is compacted already");
         assert_eq!(at(4_499), None);

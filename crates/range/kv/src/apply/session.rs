@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_env::defect;
-use holdfast_model::limits::SESSION_ANSWER_BYTES_MAX;
+use holdfast_model::limits::SESSION_RESULT_BYTES_MAX;
 use holdfast_model::{ClientId, LeaseId, RangeEpoch, Revision};
 
 use super::{Applier, OpError, OpResult, into_outcome};
@@ -38,8 +38,8 @@ use crate::command::{
     SpanPoint, User,
 };
 use crate::records::{ResultRecord, StoredResult};
-use crate::sessions::{CachedResult, Verdict, idle_max_ms};
-use crate::working::Version;
+use crate::sessions::{CachedResult, DedupResult, idle_max_ms};
+use crate::write_buffer::Version;
 use crate::{
     Entry, Error, LeaseOutcome, LockOutcome, LockStanding, Mutation, Outcome, Refusal, Result,
     TxnOutcome,
@@ -74,11 +74,10 @@ mod code {
 
 /// Largest encoding of a stored result: ten fields of at most eleven bytes.
 const RESULT_BYTES_MAX: usize = 10 * 11;
-const _: () = assert!(RESULT_BYTES_MAX <= SESSION_ANSWER_BYTES_MAX);
+const _: () = assert!(RESULT_BYTES_MAX <= SESSION_RESULT_BYTES_MAX);
 
-// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
-// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
-// error.
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied. An
+// `OpResult` fails with a `Refusal` for the client, or with a storage error.
 impl Applier<'_> {
     /// Applies the items (single operations) of a command in the session that `tag` identifies by
     /// client ID and watermark. An item is *foreign* if one of its keys belongs to another range.
@@ -116,12 +115,17 @@ impl Applier<'_> {
         }
         self.check_user(user)?;
         let client = tag.client_id().ok_or(Refusal::SessionExpired)?;
-        self.sessions.touch(client, user.map(|user| &user.name), tag.watermark, &mut self.work)?;
+        self.sessions.touch(
+            client,
+            user.map(|user| &user.name),
+            tag.watermark,
+            &mut self.buffer,
+        )?;
         Ok(client)
     }
 
     fn is_foreign(&self, item: &Item) -> bool {
-        item.operation.as_ref().is_some_and(|operation| self.reach(operation).has_foreign)
+        item.operation.as_ref().is_some_and(|operation| self.span_overlap(operation).has_foreign)
     }
 
     /// Applies a command of which some items belong to another range. If all do, the session is
@@ -169,11 +173,11 @@ impl Applier<'_> {
         if self.allows_cross_range() && matches!(operation, Operation::Txn(_)) {
             return Ok(Outcome::Refused(Refusal::NotReady));
         }
-        let payload = operation.payload_hash_in(&mut self.work.arena);
-        match self.sessions.verdict(client, seq, payload) {
-            Ok(Verdict::Execute) => {
+        let payload = operation.payload_hash_in(&mut self.buffer.arena);
+        match self.sessions.deduplicate(client, seq, payload) {
+            Ok(DedupResult::Execute) => {
                 // An earlier attempt may still be in flight, and must not run after this refusal.
-                if !self.reach(&operation).has_foreign {
+                if !self.span_overlap(&operation).has_foreign {
                     let result = StoredResult { code: code::MALFORMED, ..self.blank_result() };
                     let record = ResultRecord { seq, payload, result, votes: None };
                     self.sessions.store_result(client, self.index, record);
@@ -181,10 +185,10 @@ impl Applier<'_> {
                 Ok(Outcome::Refused(self.wrong_span()))
             }
             // The record of an earlier recall.
-            Ok(Verdict::Duplicate(cached)) if cached.result.code == code::MALFORMED => {
+            Ok(DedupResult::Duplicate(cached)) if cached.result.code == code::MALFORMED => {
                 Ok(Outcome::Refused(self.wrong_span()))
             }
-            Ok(Verdict::Duplicate(cached)) => self.replay_result(&cached, &operation),
+            Ok(DedupResult::Duplicate(cached)) => self.replay_result(&cached, &operation),
             Err(refusal) => Ok(self.refused_by_session(refusal)),
         }
     }
@@ -198,9 +202,9 @@ impl Applier<'_> {
         let Item { seq, operation: Some(operation) } = item else {
             return Ok(Outcome::Refused(Refusal::Malformed { what: "operation is missing" }));
         };
-        let payload = operation.payload_hash_in(&mut self.work.arena);
-        match self.sessions.verdict(client, seq, payload) {
-            Ok(Verdict::Execute) => {
+        let payload = operation.payload_hash_in(&mut self.buffer.arena);
+        match self.sessions.deduplicate(client, seq, payload) {
+            Ok(DedupResult::Execute) => {
                 let mut votes = None;
                 if let Operation::Decide(decide) = &operation {
                     self.deciding_request = Some((client.0, seq));
@@ -219,7 +223,7 @@ impl Applier<'_> {
                 }
                 Ok(self.checked_for_size(outcome))
             }
-            Ok(Verdict::Duplicate(cached)) => self.replay_result(&cached, &operation),
+            Ok(DedupResult::Duplicate(cached)) => self.replay_result(&cached, &operation),
             Err(refusal) => Ok(self.refused_by_session(refusal)),
         }
     }
@@ -249,7 +253,7 @@ impl Applier<'_> {
     }
 
     fn is_young(&self) -> bool {
-        self.lineage.is_young(self.work.clock_ms)
+        self.lineage.is_young(self.buffer.clock_ms)
     }
 
     fn checked_mutation(
@@ -267,7 +271,7 @@ impl Applier<'_> {
         open: &SessionOpen,
         user: Option<&User>,
     ) -> OpResult<Outcome> {
-        let range = self.configured()?.range;
+        let range = self.require_config()?.range;
         let client = client(&open.client)?;
         let name = user.map(|user| &user.name);
         let birth = self.lineage.birth.filter(|_| self.is_young());
@@ -276,20 +280,20 @@ impl Applier<'_> {
             birth.filter(|birth| birth.parent.0 == open.parent).ok_or(Refusal::SessionExpired)?;
             // Open it as this range's own session. The client may have chosen this ID because the
             // child refused the previous one.
-            self.sessions.open(range, client, name, &mut self.work)?;
+            self.sessions.open(range, client, name, &mut self.buffer)?;
         } else if birth.is_none()
             || !self.sessions.is_from_other_range(client, range)
             || defect!(INHERITED_OPENED)
         {
-            self.sessions.open(range, client, name, &mut self.work)?;
+            self.sessions.open(range, client, name, &mut self.buffer)?;
         } else {
             let used_ms = self.sessions.last_sequential_use_ms(client).filter(|_| open.takes_over);
             let unused_ms =
-                self.work.clock_ms.saturating_sub(used_ms.ok_or(Refusal::SessionExpired)?);
+                self.buffer.clock_ms.saturating_sub(used_ms.ok_or(Refusal::SessionExpired)?);
             if Duration::from_millis(unused_ms) < SessionOpen::QUIET {
                 return Err(self.wrong_span().into());
             }
-            self.sessions.take_over(range, client, name, &mut self.work)?;
+            self.sessions.take_over(range, client, name, &mut self.buffer)?;
         }
         Ok(Outcome::Session { idle_max_ms: idle_max_ms() })
     }
@@ -301,7 +305,7 @@ impl Applier<'_> {
     ) -> OpResult<Outcome> {
         let client = client(&keep.client)?;
         let name = user.map(|user| &user.name);
-        self.sessions.touch(client, name, keep.watermark, &mut self.work)?;
+        self.sessions.touch(client, name, keep.watermark, &mut self.buffer)?;
         Ok(Outcome::Session { idle_max_ms: idle_max_ms() })
     }
 
@@ -311,15 +315,15 @@ impl Applier<'_> {
         user: Option<&User>,
     ) -> OpResult<Outcome> {
         let client = client(&close.client)?;
-        self.sessions.close(client, user.map(|user| &user.name), &mut self.work)?;
+        self.sessions.close(client, user.map(|user| &user.name), &mut self.buffer)?;
         Ok(Outcome::Session { idle_max_ms: 0 })
     }
 
     /// Returns a result that has only the current revision and range time.
     fn blank_result(&self) -> StoredResult {
         StoredResult {
-            revision: self.work.revision.0,
-            clock_ms: self.work.clock_ms,
+            revision: self.buffer.revision.0,
+            clock_ms: self.buffer.clock_ms,
             ..StoredResult::default()
         }
     }
@@ -327,7 +331,7 @@ impl Applier<'_> {
     /// Adds the range's span to the stored result of a transaction, from apply version 4 on. After
     /// a split, the span identifies the ranges whose history has the values.
     fn with_span(&self, result: StoredResult) -> StoredResult {
-        let span = self.work.span;
+        let span = self.buffer.span;
         if self.allows_cross_range() {
             StoredResult { count: 1, create_revision: span.start, version: span.end, ..result }
         } else {
@@ -451,8 +455,9 @@ impl Applier<'_> {
             return Ok(self.replay_decision(&decide.share, known, bases)?);
         }
         let Operation::Txn(txn) = operation else { return Err(payload_mismatch()) };
-        let reach = self.lineage.was_wider_at(cached.index).then(|| self.reach(operation));
-        let has_left = reach.is_some_and(|reach| reach.has_foreign || reach.has_wide_interval);
+        let overlap = self.lineage.was_wider_at(cached.index).then(|| self.span_overlap(operation));
+        let has_left =
+            overlap.is_some_and(|overlap| overlap.has_foreign || overlap.has_wide_interval);
         if cached.votes.is_some() || has_left && !defect!(WRONG_SPAN_REMEMBERED) {
             // It may have seen keys that are in another range.
             return Ok(Outcome::Txn(TxnOutcome { results_lost: true, ..known }));
@@ -465,7 +470,7 @@ impl Applier<'_> {
     /// reports its count. Its descendants still report whether keys were left.
     fn replay_count(&self, result: &StoredResult, index: u64, operation: &Operation) -> u64 {
         let is_reported_elsewhere = self.lineage.is_inherited(index)
-            && self.reach(operation).has_wide_interval
+            && self.span_overlap(operation).has_wide_interval
             && !defect!(DELETED_TWICE);
         if is_reported_elsewhere { 0 } else { result.count }
     }
@@ -485,10 +490,10 @@ impl Applier<'_> {
         };
         let revision = Revision(result.revision);
         if revision >= self.compacted {
-            let then = self.entry_at(key, revision, result.clock_ms)?.map(Version::whole);
+            let then = self.entry_at(key, revision, result.clock_ms)?.map(Version::with_value);
             return self.condition_failed(then.as_ref());
         }
-        let now = self.find(key)?.visible;
+        let now = self.lookup(key)?.visible;
         let needs_key = matches!(operation, Operation::Put(put) if put.keeps_expiry);
         if self.holds(condition, now.as_ref())? && !(needs_key && now.is_none()) {
             return Err(Refusal::Compacted { oldest: self.compacted }.into());
@@ -504,8 +509,8 @@ impl Applier<'_> {
             _ => return Ok(None),
         };
         let before = Revision(result.revision.saturating_sub(u64::from(result.changed)));
-        let previous = self.entry_at(key, before, result.clock_ms)?.map(Version::whole);
-        self.returned(previous.as_ref())
+        let previous = self.entry_at(key, before, result.clock_ms)?.map(Version::with_value);
+        self.response_entry(previous.as_ref())
     }
 
     /// Returns the entry of a key at an earlier revision and time; none if history no
@@ -514,7 +519,7 @@ impl Applier<'_> {
         if at < self.compacted {
             return Ok(None);
         }
-        match self.work.at(key, at) {
+        match self.buffer.get_at(key, at) {
             // Earlier releases dropped history before the compaction was durable. This affects only
             // entries that are applied again after a restart, and no client gets their responses.
             Err(Error::Compacted { .. }) => Ok(None),
@@ -540,7 +545,7 @@ impl Applier<'_> {
             standing,
             expires_at_ms: result.detail,
             changed: result.flag,
-            state: self.lock_now(name)?,
+            state: self.current_lock_state(name)?,
         }))
     }
 }

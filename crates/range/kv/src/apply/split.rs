@@ -5,24 +5,18 @@
 //! outdated routes are recognized.
 //!
 //! Suppose that entry 500 splits range 7, at epoch 1, and creates range 12. Each replica runs this
-//! code twice on the state after entry 499. With [`Half::Child`], it computes the *seed*, the first
-//! state of range 12. With [`Half::Parent`], it applies the entry to range 7. Both are then at
-//! epoch 2, and continue from the same revision and range time.
+//! code twice on the state after entry 499. With [`SplitHalf::Child`], it computes the initial
+//! state of range 12. With [`SplitHalf::Parent`], it applies the entry to range 7. Both are then at
+//! epoch 2, and continue from the same revision and range time (the replicated clock).
 //!
 //! Only metadata records change, and no key is copied. Both halves still store all keys, and each
 //! skips those of the other.
 //!
-//! A split is refused while the range has a prepared transaction (a *part* of a two-phase commit).
-//!
-//! It is also refused if it could separate a key or lock (an *attachment*) from its lease, because
-//! both must stay in one range. An attachment is *loose* if its hash and the lease's differ in
-//! their upper 32 bits, so that a split could fall between them. `Loose` counts these for each
-//! eighth of the ring. A loose attachment within one eighth does not block a split between two
-//! eighths, only a split of that eighth itself. One that is in another eighth than its lease blocks
-//! every split.
-//!
-//! *Range time* is the replicated clock that log entries carry. The `Lineage` records the split
-//! that created a range (its `Birth`) and its own latest split.
+//! A split is refused while the range has a prepared two-phase commit, or if it could separate a
+//! key or lock from the lease that it is attached to. `SplitHazards` counts such attachments for
+//! each eighth of the ring. One within its lease's eighth blocks only a split of that eighth
+//! itself, not a split between two eighths. One in another eighth than its lease blocks every
+//! split.
 
 use bytes::Bytes;
 use holdfast_env::defect;
@@ -32,27 +26,26 @@ use holdfast_model::{LeaseId, LogIndex, RangeEpoch, RangeId, Span, position};
 use super::{Applier, OpResult, into_outcome};
 use crate::command::Split;
 use crate::decode::SplitEntry;
-use crate::loose::{Loose, crosses_eighths};
 use crate::records::{
     Attachment, SPLIT, attachment_from_key, attachments_of, encode_record, lease_from_key,
     lease_key,
 };
-use crate::runs::Runs;
-use crate::working::Visit;
-use crate::{Birth, Lineage, Outcome, RangeConfig, Refusal, Result, SplitObstacle, validate};
+use crate::runs::LeaderRuns;
+use crate::split_hazards::{SplitHazards, crosses_eighths};
+use crate::write_buffer::Visit;
+use crate::{Lineage, Outcome, RangeConfig, Refusal, Result, SplitObstacle, SplitOrigin, validate};
 
 /// The range for which a split is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Half {
+pub(crate) enum SplitHalf {
     /// It keeps its id and the lower half.
     Parent,
     /// It gets the upper half.
     Child,
 }
 
-// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
-// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
-// error. `configured()` refuses the operation if the range has no configuration yet.
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied. An
+// `OpResult` fails with a `Refusal` for the client, or with a storage error.
 impl Applier<'_> {
     /// Applies the entry at `index` for one half. `membership` is the index of the last membership
     /// entry before it.
@@ -61,7 +54,7 @@ impl Applier<'_> {
         entry: &SplitEntry,
         index: LogIndex,
         membership: Option<LogIndex>,
-        half: Half,
+        half: SplitHalf,
     ) -> Result<Outcome> {
         // The entry carries the leader's range time, and its lag behind wall time.
         self.begin_entry(index.0, entry.stamp_ms, entry.lag_ms);
@@ -72,34 +65,35 @@ impl Applier<'_> {
         &mut self,
         split: &Split,
         membership: Option<LogIndex>,
-        half: Half,
+        half: SplitHalf,
     ) -> OpResult<Outcome> {
-        let parent = self.configured()?;
+        let parent = self.require_config()?;
         let (lower, upper) = self.halves(parent, split, membership)?;
         let epoch = RangeEpoch(parent.epoch.0.saturating_add(1));
         let (child, index) = (RangeId(split.child_range), LogIndex(self.index));
         let (range, span, lineage) = match half {
-            Half::Parent => {
+            SplitHalf::Parent => {
                 let (child, split_index) = (Some(child), Some(index));
                 (parent.range, lower, Lineage { child, split_index, ..self.lineage })
             }
-            Half::Child => {
-                let birth = Birth { parent: parent.range, index, clock_ms: self.work.clock_ms };
+            SplitHalf::Child => {
+                let birth =
+                    SplitOrigin { parent: parent.range, index, clock_ms: self.buffer.clock_ms };
                 (child, upper, Lineage { birth: Some(birth), ..Lineage::default() })
             }
         };
-        // The child has a log of its own, so it drops `runs`, the list of the leaders that wrote
-        // the parent's log.
-        if half == Half::Child && !self.runs.runs.is_empty() {
-            self.set_runs(Runs::default());
+        // The child has a log of its own, so it drops the list of the leaders that wrote the
+        // parent's log.
+        if half == SplitHalf::Child && !self.runs.runs.is_empty() {
+            self.set_runs(LeaderRuns::default());
         }
         // The size of this half's live data. `set_config` resets the count.
         let tally = self.tally.of_half(half);
         self.set_config(RangeConfig { range, span, epoch, ..parent });
         self.tally = tally;
-        self.work.loose = self.work.loose.of_half(parent.span, span);
+        self.buffer.split_hazards = self.buffer.split_hazards.of_half(parent.span, span);
         self.lineage = lineage;
-        self.work.set(Family::Meta, SPLIT, Some(encode_record(&lineage.to_record())));
+        self.buffer.set(Family::Meta, SPLIT, Some(encode_record(&lineage.to_record())));
         self.has_split = true;
         Ok(Outcome::Split { epoch })
     }
@@ -133,36 +127,38 @@ impl Applier<'_> {
         };
         // Before transactions could cross ranges, one has used keys that this split could separate.
         // Its client may still rely on a single range, so only a manual split may proceed.
-        if split.is_automatic && self.work.loose.has_transactions_at_risk(config.span) {
+        if split.is_automatic && self.buffer.split_hazards.has_transactions_at_risk(config.span) {
             return refused(SplitObstacle::LooseTransactions);
         }
         // Seeded bug: a split does not wait for prepared transactions.
         if !self.transactions.parts.is_empty() && !defect!(SPLIT_WHILE_PREPARED) {
             return refused(SplitObstacle::Parts);
         }
-        match self.work.loose.at_risk(config.span) {
+        match self.buffer.split_hazards.at_risk(config.span) {
             0 => Ok((lower, upper)),
             count => refused(SplitObstacle::LooseAttachments { count }),
         }
     }
 
-    /// Counts all loose attachments. Cost: reads every lease and attachment of the range.
-    pub(super) fn scan_loose(&self) -> Result<Loose> {
-        let mut loose = Loose::default();
+    /// Counts all attachments that are separable from their leases. Cost: reads every lease and
+    /// attachment of the range.
+    pub(super) fn scan_split_hazards(&self) -> Result<SplitHazards> {
+        let mut split_hazards = SplitHazards::default();
         let all = (lease_key(LeaseId(0)), attachments_of(LeaseId(u64::MAX)).1);
-        self.work.visit_records(Family::Lease, all, |key, _| {
+        self.buffer.visit_records(Family::Lease, all, |key, _| {
             if let (id, true) = lease_from_key(&key)? {
-                loose.count(id, position(attachment_from_key(&key)?.name()), 1);
+                split_hazards.count(id, position(attachment_from_key(&key)?.name()), 1);
             }
             Ok(Visit::Continue)
         })?;
-        Ok(loose)
+        Ok(split_hazards)
     }
 
-    /// Adds `change` to the loose attachments, if `attachment` is one and they are counted.
-    pub(super) fn count_loose(&mut self, id: LeaseId, attachment: &Attachment, change: i64) {
+    /// Adds `change` to the count of separable attachments, if `attachment` is one and the range
+    /// may split.
+    pub(super) fn count_if_separable(&mut self, id: LeaseId, attachment: &Attachment, change: i64) {
         if self.may_split() {
-            self.work.loose.count(id, position(attachment.name()), change);
+            self.buffer.split_hazards.count(id, position(attachment.name()), change);
         }
     }
 

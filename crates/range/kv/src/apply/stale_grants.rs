@@ -29,15 +29,14 @@ use super::lease::FETCH_KEYS;
 use super::{Applier, OpResult};
 use crate::command::{ConfirmLeases, DigestLeases};
 use crate::records::{Attachment, LeaseRecord, attachment_from_key, attachments_of, decode_record};
-use crate::working::Visit;
+use crate::write_buffer::Visit;
 use crate::{LeaseDigest, Outcome, Result};
 
 /// A page of digests ends once its leases and their attachments reach this number.
 const PAGE_RECORDS: u64 = 2_000;
 
-// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
-// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
-// error.
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied. An
+// `OpResult` fails with a `Refusal` for the client, or with a storage error.
 impl Applier<'_> {
     /// Whether a grant is stale, or its lease is gone. `lease` is 0 for a lock with a TTL.
     pub(super) fn is_stale(&self, token: u64, lease: LeaseId) -> Result<bool> {
@@ -53,7 +52,7 @@ impl Applier<'_> {
         let (_, end) = attachments_of(LeaseId(u64::MAX));
         let mut leases = Vec::new();
         let mut records = 0;
-        self.work.visit_records(Family::Lease, (start, end), |key, value| {
+        self.buffer.visit_records(Family::Lease, (start, end), |key, value| {
             // Attachments have longer keys.
             if let Ok(id) = <[u8; 8]>::try_from(&key[..]) {
                 let id = LeaseId(u64::from_be_bytes(id));
@@ -90,7 +89,7 @@ impl Applier<'_> {
     fn hash_attached(&self, id: LeaseId) -> Result<u64> {
         let mut hash = Xxh3::new();
         let mut keys: Vec<Bytes> = Vec::new();
-        for (attachment, _) in self.work.records(Family::Lease, attachments_of(id), usize::MAX)? {
+        for (attachment, _) in self.buffer.records(Family::Lease, attachments_of(id), usize::MAX)? {
             hash.update(&(attachment.len() as u64).to_le_bytes());
             hash.update(&attachment);
             match attachment_from_key(&attachment)? {
@@ -98,11 +97,13 @@ impl Applier<'_> {
                 // Until an upgrade is finalized, locks cannot be stale, and their tokens are left
                 // out.
                 Attachment::Lock(_) if !self.has_stale_locks() => {}
-                Attachment::Lock(name) => hash.update(&self.lock_now(&name)?.token.0.to_le_bytes()),
+                Attachment::Lock(name) => {
+                    hash.update(&self.current_lock_state(&name)?.token.0.to_le_bytes())
+                }
             }
         }
         for chunk in keys.chunks(FETCH_KEYS) {
-            for entry in self.work.entries_to_delete(chunk)? {
+            for entry in self.buffer.entries_to_delete(chunk)? {
                 hash.update(&entry.revision.0.to_le_bytes());
             }
         }

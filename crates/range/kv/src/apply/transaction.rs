@@ -29,12 +29,12 @@ use super::session::refused;
 use super::{Applier, KeyEighths, OpError, OpResult};
 use crate::claims::KeyClaim;
 use crate::command::{
-    Compare, CompareTarget, Comparison, Delete, DeleteRange, Increment, Put, RangeRead, Share,
-    SpanPoint, Trial, TriedStep, Txn, TxnOperation, TxnStep, tag_position,
+    Compare, CompareTarget, Comparison, Delete, DeleteRange, DryRun, DryRunStep, Increment, Put,
+    RangeRead, Share, SpanPoint, Txn, TxnOperation, TxnStep, tag_position,
 };
 use crate::reader::successor;
 use crate::validate::TXN_DEPTH_MAX;
-use crate::working::Visit;
+use crate::write_buffer::Visit;
 use crate::{Claims, Entry, Error, Outcome, Refusal, TxnOutcome, TxnResult};
 
 pub(super) const TOO_MANY_KEYS: Refusal =
@@ -106,7 +106,7 @@ pub(super) trait TxnState {
     /// Adds to a number; returns the sum.
     fn increment(&mut self, increment: &Increment) -> OpResult<i64>;
     /// Removes the keys that `steps` will write, if their TTL or lease has already expired.
-    fn clear(&mut self, steps: &[TxnStep]) -> OpResult<()>;
+    fn remove_expired_keys(&mut self, steps: &[TxnStep]) -> OpResult<()>;
     /// Handles a wide read whose entries the coordinator of a transaction across ranges fetches
     /// later.
     fn defer(&mut self, _read: &RangeRead) -> OpResult<()> {
@@ -114,54 +114,52 @@ pub(super) trait TxnState {
     }
 }
 
-// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
-// `work` is the write buffer. An `OpResult` fails with a `Refusal` for the client, or a storage
-// error. `configured()` refuses the operation if the range has no configuration yet.
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied. An
+// `OpResult` fails with a `Refusal` for the client, or with a storage error.
 impl Applier<'_> {
     pub(super) fn txn(&mut self, txn: &Txn) -> OpResult<Outcome> {
-        self.configured()?;
+        self.require_config()?;
         // A transaction can have a *guard*, the condition that its client still holds a lock.
         self.check_guard(txn)?;
-        let savepoint = self.work.savepoint();
+        let savepoint = self.buffer.savepoint();
         match self.run(txn) {
             Ok(outcome) => {
-                self.work.keep(savepoint);
+                self.buffer.release_savepoint(savepoint);
                 Ok(Outcome::Txn(outcome))
             }
             Err(stop) => {
-                self.work.roll_back(savepoint);
+                self.buffer.roll_back(savepoint);
                 Err(stop)
             }
         }
     }
 
     fn run(&mut self, txn: &Txn) -> OpResult<TxnOutcome> {
-        // Until an upgrade allows transactions across ranges, each is *confined* to one range. A
-        // range that may split then imitates a keyspace of eight fixed ranges, so that no split
-        // changes the result. For example, `put a, scan {t}` scans nothing unless `a` and `t` hash
-        // to the same eighth of the ring.
+        // Until an upgrade allows transactions across ranges, a range that may split imitates a
+        // keyspace of eight fixed ranges, so that no split changes the result. For example, `put a,
+        // scan {t}` scans nothing unless `a` and `t` hash to the same eighth of the ring.
         let rules = self.rules(txn, !self.allows_cross_range());
-        let mut live = LiveState::new(self);
+        let mut live = WritableState::new(self);
         let (succeeded, results) = Evaluator::new(&mut live, rules).txn(txn, 1)?;
         // `ordinal` counts the changes that the transaction has made.
         let changed = live.ordinal > 0;
         if changed {
             self.next_revision();
         }
-        if rules.is_confined && self.may_split() {
+        if rules.is_legacy && self.may_split() {
             // Blocks automatic splits that could separate the keys of this transaction.
-            self.mark_if_loose(txn, rules.eighths);
+            self.flag_if_separable(txn, rules.eighths);
         }
-        let revision = self.work.revision;
+        let revision = self.buffer.revision;
         Ok(TxnOutcome { succeeded, revision, changed, results, results_lost: false, across: None })
     }
 
-    /// Returns the rules for `txn`. A *confined* one follows the legacy rules, by which it must
-    /// stay within one range, and sees only the eighths of the hash ring that contain its keys.
-    fn rules(&self, txn: &Txn, is_confined: bool) -> Rules {
-        let eighths = if is_confined { self.eighths_of(txn) } else { KeyEighths::default() };
-        let fits_wide_reads = !is_confined && self.may_split() || txn.covers_all();
-        Rules { is_confined, eighths, fits_wide_reads }
+    /// Returns the rules for `txn`. A legacy transaction must stay within one range, and sees only
+    /// the eighths of the hash ring that contain its keys.
+    fn rules(&self, txn: &Txn, is_legacy: bool) -> TxnRules {
+        let eighths = if is_legacy { self.eighths_of(txn) } else { KeyEighths::default() };
+        let fits_wide_reads = !is_legacy && self.may_split() || txn.covers_all();
+        TxnRules { is_legacy, eighths, fits_wide_reads }
     }
 
     /// Rebuilds the results of a transaction that ran at the revision of `known` and at range time
@@ -171,20 +169,20 @@ impl Applier<'_> {
         txn: &Txn,
         known: TxnOutcome,
         clock_ms: u64,
-        was_confined: bool,
+        was_legacy: bool,
     ) -> OpResult<TxnOutcome> {
-        let base = Revision(known.revision.0.saturating_sub(u64::from(known.changed)));
-        if base < self.compacted {
+        let read_revision = Revision(known.revision.0.saturating_sub(u64::from(known.changed)));
+        if read_revision < self.compacted {
             return Ok(TxnOutcome { results_lost: true, ..known });
         }
-        let mut past = PastState {
+        let mut past = HistoricalState {
             applier: self,
-            base,
-            made: known.revision,
+            read_revision,
+            write_revision: known.revision,
             clock_ms,
             overlay: BTreeMap::new(),
         };
-        match Evaluator::new(&mut past, self.rules(txn, was_confined)).txn(txn, 1) {
+        match Evaluator::new(&mut past, self.rules(txn, was_legacy)).txn(txn, 1) {
             // Earlier releases dropped history too early; see `entry_at` in `session.rs`.
             Err(OpError::Failed(Error::Compacted { .. })) => {
                 Ok(TxnOutcome { results_lost: true, ..known })
@@ -200,15 +198,21 @@ impl Applier<'_> {
         succeeded: bool,
         at: SpanPoint,
     ) -> Result<Option<TxnOutcome>, Error> {
-        let (base, clock_ms) = (Revision(at.revision), at.clock_ms);
+        let (read_revision, clock_ms) = (Revision(at.revision), at.clock_ms);
         // A share that only compares, such as that of a guard, needs no history.
-        let oldest = if share.txn.branch(succeeded).is_empty() { base } else { self.compacted };
-        let is_kept = (oldest..=self.work.revision).contains(&base);
-        if !self.responds || !is_kept || !at.span().covers(self.work.span) {
+        let oldest =
+            if share.txn.branch(succeeded).is_empty() { read_revision } else { self.compacted };
+        let is_kept = (oldest..=self.buffer.revision).contains(&read_revision);
+        if !self.responds || !is_kept || !at.span().covers(self.buffer.span) {
             return Ok(None);
         }
-        let past =
-            PastState { applier: self, base, made: base, clock_ms, overlay: BTreeMap::new() };
+        let past = HistoricalState {
+            applier: self,
+            read_revision,
+            write_revision: read_revision,
+            clock_ms,
+            overlay: BTreeMap::new(),
+        };
         match past.run_share(share, succeeded) {
             Ok(outcome) => Ok(outcome),
             Err(OpError::Refused(_) | OpError::Failed(Error::Compacted { .. })) => Ok(None),
@@ -219,9 +223,9 @@ impl Applier<'_> {
 
 /// The rules of a transaction that depend on its range. The default is for a share.
 #[derive(Clone, Copy, Default)]
-struct Rules {
+struct TxnRules {
     /// Whether it runs before apply version 4. Each range delete then has a limit of its own.
-    is_confined: bool,
+    is_legacy: bool,
     eighths: KeyEighths,
     /// Whether a wide read is truncated instead of refused, as it is with several ranges.
     fits_wide_reads: bool,
@@ -230,7 +234,7 @@ struct Rules {
 /// Evaluates one transaction, within its remaining budgets.
 pub(super) struct Evaluator<'g, G> {
     state: &'g mut G,
-    rules: Rules,
+    rules: TxnRules,
     bytes_left: usize,
     /// The budget of wide reads, which are truncated afterwards.
     wide_bytes_left: usize,
@@ -240,10 +244,10 @@ pub(super) struct Evaluator<'g, G> {
 
 impl<'g, G: TxnState> Evaluator<'g, G> {
     pub fn of_share(state: &'g mut G) -> Self {
-        Self::new(state, Rules::default())
+        Self::new(state, TxnRules::default())
     }
 
-    fn new(state: &'g mut G, rules: Rules) -> Self {
+    fn new(state: &'g mut G, rules: TxnRules) -> Self {
         let (bytes_left, keys_left) = (REQUEST_BYTES_MAX, RANGE_DELETE_KEYS_MAX);
         Self { state, rules, bytes_left, wide_bytes_left: bytes_left, keys_left }
     }
@@ -259,17 +263,17 @@ impl<'g, G: TxnState> Evaluator<'g, G> {
         &mut self,
         share: &Share,
         succeeded: bool,
-    ) -> Result<(Vec<TxnResult>, Trial), Error> {
+    ) -> Result<(Vec<TxnResult>, DryRun), Error> {
         let steps = share.txn.branch(succeeded);
         let indexes = if succeeded { &share.success_steps } else { &share.failure_steps };
         // This can be refused only for a key of another range, which its step refuses as well.
-        if let Err(OpError::Failed(error)) = self.state.clear(steps) {
+        if let Err(OpError::Failed(error)) = self.state.remove_expired_keys(steps) {
             return Err(error);
         }
-        let (mut results, mut trial) = (Vec::with_capacity(steps.len()), Trial::default());
+        let (mut results, mut dry_run) = (Vec::with_capacity(steps.len()), DryRun::default());
         for (step, &index) in steps.iter().zip(indexes) {
             let before = (self.bytes_left, self.keys_left);
-            let mut tried = TriedStep { step: index, ..TriedStep::default() };
+            let mut step_usage = DryRunStep { step: index, ..DryRunStep::default() };
             let unread = |()| TxnResult::Range { entries: Vec::new(), more: false };
             let result = match wide_read(step).filter(|_| share.defers_wide_reads) {
                 Some(read) => self.state.defer(read).map(unread),
@@ -277,19 +281,21 @@ impl<'g, G: TxnState> Evaluator<'g, G> {
             };
             match result {
                 Ok(result) => results.push(result),
-                Err(OpError::Refused(refusal)) => (tried.refusal, tried.detail) = refused(&refusal),
+                Err(OpError::Refused(refusal)) => {
+                    (step_usage.refusal, step_usage.detail) = refused(&refusal)
+                }
                 Err(OpError::Failed(error)) => return Err(error),
             }
-            tried.bytes = (before.0 - self.bytes_left) as u64;
-            tried.keys = (before.1 - self.keys_left) as u64;
-            if (tried.bytes, tried.keys, tried.refusal) != (0, 0, 0) {
-                trial.steps.push(tried);
+            step_usage.bytes = (before.0 - self.bytes_left) as u64;
+            step_usage.keys = (before.1 - self.keys_left) as u64;
+            if (step_usage.bytes, step_usage.keys, step_usage.refusal) != (0, 0, 0) {
+                dry_run.steps.push(step_usage);
             }
-            if tried.refusal != 0 {
+            if step_usage.refusal != 0 {
                 break;
             }
         }
-        Ok((results, trial))
+        Ok((results, dry_run))
     }
 
     fn txn(&mut self, txn: &Txn, depth: usize) -> OpResult<(bool, Vec<TxnResult>)> {
@@ -299,7 +305,7 @@ impl<'g, G: TxnState> Evaluator<'g, G> {
         let succeeded = self.compares(txn)?;
         let steps = txn.branch(succeeded);
         if depth == 1 {
-            self.state.clear(steps)?;
+            self.state.remove_expired_keys(steps)?;
         }
         let mut results = Vec::with_capacity(steps.len());
         for step in steps {
@@ -377,7 +383,7 @@ impl<'g, G: TxnState> Evaluator<'g, G> {
     }
 
     fn delete_range(&mut self, delete: &DeleteRange) -> OpResult<TxnResult> {
-        let keys_max = if self.rules.is_confined { RANGE_DELETE_KEYS_MAX } else { self.keys_left };
+        let keys_max = if self.rules.is_legacy { RANGE_DELETE_KEYS_MAX } else { self.keys_left };
         let mut to_delete = Vec::new();
         self.state.visit(&delete.start, &delete.end, &mut |entry| {
             to_delete.push(entry.key);
@@ -446,30 +452,30 @@ fn compares(target: &CompareTarget, comparison: Comparison, entry: Option<&Entry
 }
 
 /// The live state: steps change it, under the revision after the newest one.
-pub(super) struct LiveState<'b, 'a> {
+pub(super) struct WritableState<'b, 'a> {
     pub applier: &'b mut Applier<'a>,
     /// Number of changes that the transaction has made.
     pub ordinal: u32,
-    pub phase: Phase<'b>,
+    pub mode: RunMode<'b>,
 }
 
 /// The purpose of a run on the live state.
-pub(super) enum Phase<'b> {
+pub(super) enum RunMode<'b> {
     Running,
-    /// A part tries a branch, and adds the claims for the entries of its intervals.
-    Trying(&'b mut Claims),
-    /// A part runs a branch whose leases were checked when it was tried.
+    /// `Prepare` does a dry run of a branch, and adds the claims for the entries of its intervals.
+    DryRun(&'b mut Claims),
+    /// `Finish` runs a branch whose leases were checked in the dry run.
     Finishing,
 }
 
-impl<'b, 'a> LiveState<'b, 'a> {
+impl<'b, 'a> WritableState<'b, 'a> {
     pub fn new(applier: &'b mut Applier<'a>) -> Self {
-        Self { applier, ordinal: 0, phase: Phase::Running }
+        Self { applier, ordinal: 0, mode: RunMode::Running }
     }
 
     /// The revision of the changes.
     pub fn revision(&self) -> Revision {
-        Revision(self.applier.work.revision.0 + 1)
+        Revision(self.applier.buffer.revision.0 + 1)
     }
 
     pub fn next_ordinal(&mut self) -> u32 {
@@ -479,16 +485,16 @@ impl<'b, 'a> LiveState<'b, 'a> {
 
     /// Refuses a key that an earlier step has written.
     pub fn write_once(&self, key: &Bytes) -> Result<(), Refusal> {
-        let again = self.applier.work.is_written(key, self.revision());
+        let again = self.applier.buffer.is_written(key, self.revision());
         if again { Err(Refusal::DuplicateKey) } else { Ok(()) }
     }
 }
 
-impl TxnState for LiveState<'_, '_> {
+impl TxnState for WritableState<'_, '_> {
     fn get(&mut self, key: &Bytes) -> OpResult<Option<Entry>> {
         self.applier.check_owned(key)?;
-        let visible = self.applier.find(key)?.visible;
-        Ok(visible.map(|version| self.applier.work.complete(&version)).transpose()?)
+        let visible = self.applier.lookup(key)?.visible;
+        Ok(visible.map(|version| self.applier.buffer.load_value(&version)).transpose()?)
     }
 
     fn visit(
@@ -497,15 +503,15 @@ impl TxnState for LiveState<'_, '_> {
         end: &Bytes,
         each: &mut dyn FnMut(Entry) -> Visit,
     ) -> OpResult<()> {
-        let config = self.applier.configured()?;
-        let clock_ms = self.applier.work.clock_ms;
+        let config = self.applier.require_config()?;
+        let clock_ms = self.applier.buffer.clock_ms;
         let revision = self.revision();
-        let start = &self.applier.work.swept.skip(start);
+        let start = &self.applier.buffer.known_empty.scan_start(start);
         // One claim from the first key with a TTL to the last, so that a part stays small.
         let mut preserved = None;
-        self.applier.work.scan(start, end, revision, |entry| {
+        self.applier.buffer.scan(start, end, revision, |entry| {
             let shown = !entry.is_expired(clock_ms) && config.owns(&entry.key);
-            if let Phase::Trying(claims) = &mut self.phase
+            if let RunMode::DryRun(claims) = &mut self.mode
                 && shown
                 && entry.revision < revision
             {
@@ -518,7 +524,7 @@ impl TxnState for LiveState<'_, '_> {
             }
             Ok(if shown { each(entry) } else { Visit::Continue })
         })?;
-        if let Phase::Trying(claims) = &mut self.phase {
+        if let RunMode::DryRun(claims) = &mut self.mode {
             claims.intervals.extend(preserved);
         }
         Ok(())
@@ -526,7 +532,7 @@ impl TxnState for LiveState<'_, '_> {
 
     /// Claims the entries that the read may return, and the next one, which determines `more`.
     fn defer(&mut self, read: &RangeRead) -> OpResult<()> {
-        let Phase::Trying(_) = self.phase else { return Ok(()) };
+        let RunMode::DryRun(_) = self.mode else { return Ok(()) };
         let mut wanted = 0..limit_of(read);
         self.visit(&read.start, &read.end, &mut |_| {
             wanted.next().map_or(Visit::Stop, |_| Visit::Continue)
@@ -541,59 +547,62 @@ impl TxnState for LiveState<'_, '_> {
         }
         self.applier.check_owned(&put.key)?;
         self.write_once(&put.key)?;
-        let old = self.applier.find(&put.key)?.visible;
-        let stored = self.applier.stored_by(put, old.as_ref()).ok_or(Refusal::KeyNotFound)?;
-        if !matches!(self.phase, Phase::Finishing) {
+        let old = self.applier.lookup(&put.key)?.visible;
+        let stored = self.applier.version_to_put(put, old.as_ref()).ok_or(Refusal::KeyNotFound)?;
+        if !matches!(self.mode, RunMode::Finishing) {
             self.applier.check_attachment(&put.key, LeaseId(put.lease), lease_of(old.as_ref()))?;
         }
         let requested = old.as_ref().filter(|_| put.return_previous);
-        let replaced = requested.map(|old| self.applier.work.complete(old)).transpose()?;
+        let replaced = requested.map(|old| self.applier.buffer.load_value(old)).transpose()?;
         let replaced = replaced.or_else(|| metadata_for(put, &old.as_ref()?.entry));
         let revision = self.revision();
         let ordinal = self.next_ordinal();
-        self.applier.store(stored, old, revision, ordinal)?;
+        self.applier.write_version(stored, old, revision, ordinal)?;
         Ok(replaced)
     }
 
     fn delete(&mut self, key: &Bytes, is_wanted: bool) -> OpResult<Option<Entry>> {
         self.applier.check_owned(key)?;
-        let Some(version) = self.applier.find(key)?.visible else { return Ok(None) };
+        let Some(version) = self.applier.lookup(key)?.visible else { return Ok(None) };
         self.write_once(key)?;
-        let removed =
-            if is_wanted { self.applier.work.complete(&version)? } else { version.entry.clone() };
+        let removed = if is_wanted {
+            self.applier.buffer.load_value(&version)?
+        } else {
+            version.entry.clone()
+        };
         let revision = self.revision();
         let ordinal = self.next_ordinal();
-        self.applier.remove(&removed, revision, ordinal, version.into_previous())?;
+        self.applier.delete_version(&removed, revision, ordinal, version.into_previous())?;
         Ok(Some(removed))
     }
 
     fn increment(&mut self, increment: &Increment) -> OpResult<i64> {
         self.applier.check_owned(&increment.key)?;
         self.write_once(&increment.key)?;
-        let old = self.applier.find(&increment.key)?.visible;
-        let entry = old.as_ref().map(|old| self.applier.work.complete(old)).transpose()?;
+        let old = self.applier.lookup(&increment.key)?.visible;
+        let entry = old.as_ref().map(|old| self.applier.buffer.load_value(old)).transpose()?;
         let (sum, stored) = self.applier.incremented(increment, entry.as_ref())?;
         let revision = self.revision();
         let ordinal = self.next_ordinal();
-        self.applier.store(stored, old, revision, ordinal)?;
+        self.applier.write_version(stored, old, revision, ordinal)?;
         Ok(sum)
     }
 
     /// Removes expired keys under revisions of their own, before the transaction's.
-    fn clear(&mut self, steps: &[TxnStep]) -> OpResult<()> {
+    fn remove_expired_keys(&mut self, steps: &[TxnStep]) -> OpResult<()> {
         for step in steps {
             let key = match &step.operation {
                 Some(TxnOperation::Put(put)) => &put.key,
                 Some(TxnOperation::Increment(increment)) => &increment.key,
                 Some(TxnOperation::Txn(txn)) => {
-                    self.clear(&txn.success)?;
-                    self.clear(&txn.failure)?;
+                    self.remove_expired_keys(&txn.success)?;
+                    self.remove_expired_keys(&txn.failure)?;
                     continue;
                 }
                 _ => continue,
             };
             self.applier.check_owned(key)?;
-            let expired = self.applier.find(key)?.expired;
+            let expired = self.applier.lookup(key)?.expired;
             self.applier.remove_expired(expired)?;
         }
         Ok(())
@@ -601,31 +610,32 @@ impl TxnState for LiveState<'_, '_> {
 }
 
 /// The state just before a transaction ran, with the changes of its steps.
-struct PastState<'b, 'a> {
+struct HistoricalState<'b, 'a> {
     applier: &'b Applier<'a>,
     /// The revision it ran on.
-    base: Revision,
+    read_revision: Revision,
     /// The revision it made.
-    made: Revision,
+    write_revision: Revision,
     /// Range time when it ran.
     clock_ms: u64,
     overlay: BTreeMap<Bytes, Option<Entry>>,
 }
 
-impl PastState<'_, '_> {
+impl HistoricalState<'_, '_> {
     /// Rebuilds the outcome of a share; none if it has not run.
     fn run_share(mut self, share: &Share, succeeded: bool) -> OpResult<Option<TxnOutcome>> {
         // The key was claimed until the share ran, so its next version is the share's.
         if let Some(key) = self.first_changed(share.txn.branch(succeeded))? {
-            let Some(made) = self.applier.work.next_change(&key, self.base)? else {
+            let Some(write_revision) = self.applier.buffer.next_change(&key, self.read_revision)?
+            else {
                 return Ok(None);
             };
-            self.made = made;
+            self.write_revision = write_revision;
         }
-        let (results, trial) = Evaluator::of_share(&mut self).branch(share, succeeded)?;
-        let (revision, changed) = (self.made, self.made > self.base);
+        let (results, dry_run) = Evaluator::of_share(&mut self).branch(share, succeeded)?;
+        let (revision, changed) = (self.write_revision, self.write_revision > self.read_revision);
         let outcome = TxnOutcome { succeeded, revision, changed, results, ..TxnOutcome::default() };
-        Ok(trial.refusal().is_none().then_some(outcome))
+        Ok(dry_run.refusal().is_none().then_some(outcome))
     }
 
     /// Returns the first key that `steps` change.
@@ -650,19 +660,19 @@ impl PastState<'_, '_> {
     }
 
     /// Returns the version of `key` that the transaction itself wrote.
-    fn made(&mut self, key: &Bytes) -> OpResult<Option<Entry>> {
-        let entry = self.applier.work.at(key, self.made)?;
+    fn written_version(&mut self, key: &Bytes) -> OpResult<Option<Entry>> {
+        let entry = self.applier.buffer.get_at(key, self.write_revision)?;
         self.overlay.insert(key.clone(), entry.clone());
         Ok(entry)
     }
 }
 
-impl TxnState for PastState<'_, '_> {
+impl TxnState for HistoricalState<'_, '_> {
     fn get(&mut self, key: &Bytes) -> OpResult<Option<Entry>> {
         if let Some(entry) = self.overlay.get(key) {
             return Ok(entry.clone());
         }
-        let entry = self.applier.work.at(key, self.base)?;
+        let entry = self.applier.buffer.get_at(key, self.read_revision)?;
         Ok(entry.filter(|entry| !entry.is_expired(self.clock_ms)))
     }
 
@@ -672,11 +682,11 @@ impl TxnState for PastState<'_, '_> {
         end: &Bytes,
         each: &mut dyn FnMut(Entry) -> Visit,
     ) -> OpResult<()> {
-        let config = self.applier.configured()?;
+        let config = self.applier.require_config()?;
         let inside = |key: &Bytes| key >= start && (end.is_empty() || key < end);
         let mut over = self.overlay.iter().filter(|(key, _)| inside(key)).peekable();
         let mut stopped = false;
-        self.applier.work.scan(start, end, self.base, |entry| {
+        self.applier.buffer.scan(start, end, self.read_revision, |entry| {
             let mut replaced = false;
             while let Some((key, value)) = over.next_if(|(key, _)| **key <= entry.key) {
                 replaced |= *key == entry.key;
@@ -697,7 +707,7 @@ impl TxnState for PastState<'_, '_> {
 
     fn put(&mut self, put: &Put) -> OpResult<Option<Entry>> {
         let old = self.get(&put.key)?;
-        self.made(&put.key)?;
+        self.written_version(&put.key)?;
         Ok(if put.return_previous { old } else { old.and_then(|old| metadata_for(put, &old)) })
     }
 
@@ -708,12 +718,12 @@ impl TxnState for PastState<'_, '_> {
     }
 
     fn increment(&mut self, increment: &Increment) -> OpResult<i64> {
-        let entry = self.made(&increment.key)?;
+        let entry = self.written_version(&increment.key)?;
         let value = entry.ok_or_else(|| OpError::from(Refusal::NotANumber))?.value;
         Ok(number(&value)?)
     }
 
-    fn clear(&mut self, _steps: &[TxnStep]) -> OpResult<()> {
+    fn remove_expired_keys(&mut self, _steps: &[TxnStep]) -> OpResult<()> {
         Ok(())
     }
 }

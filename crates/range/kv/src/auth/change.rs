@@ -24,11 +24,11 @@ use crate::command::{
     AuthUserRole, AuthVerb, EtcdAuthChange,
 };
 
-type Checked<T = ()> = Result<T, AuthRefusal>;
+type AuthResult<T = ()> = Result<T, AuthRefusal>;
 
 impl AuthStore {
     /// Returns the response to a read-only operation.
-    pub(crate) fn response(&self, change: &EtcdAuthChange) -> Checked<AuthResponse> {
+    pub(crate) fn response(&self, change: &EtcdAuthChange) -> AuthResult<AuthResponse> {
         Ok(match change {
             EtcdAuthChange::UserGet(get) => {
                 let user = self.user(&get.name).ok_or(AuthRefusal::UserNotFound)?;
@@ -58,7 +58,7 @@ impl AuthStore {
         &mut self,
         change: &EtcdAuthChange,
         touched: &mut BTreeSet<AuthRecordId>,
-    ) -> Checked<AuthResponse> {
+    ) -> AuthResult<AuthResponse> {
         let before = self.revision;
         // Stored data may already break these two invariants, but no change does.
         let (was_locked_out, bytes_max) = (self.is_locked_out(), self.bytes.max(AUTH_BYTES_MAX));
@@ -97,7 +97,7 @@ impl AuthStore {
         &mut self,
         token_key: &Bytes,
         touched: &mut BTreeSet<AuthRecordId>,
-    ) -> Checked {
+    ) -> AuthResult {
         if self.is_enabled() {
             return Ok(());
         }
@@ -117,7 +117,7 @@ impl AuthStore {
         }
     }
 
-    fn user_add(&mut self, add: &AuthUserAdd, touched: &mut BTreeSet<AuthRecordId>) -> Checked {
+    fn user_add(&mut self, add: &AuthUserAdd, touched: &mut BTreeSet<AuthRecordId>) -> AuthResult {
         let AuthUserAdd { name, password_hash, no_password } = add;
         if name.is_empty() {
             return Err(AuthRefusal::UserEmpty);
@@ -139,7 +139,7 @@ impl AuthStore {
         Ok(())
     }
 
-    fn user_delete(&mut self, name: &str, touched: &mut BTreeSet<AuthRecordId>) -> Checked {
+    fn user_delete(&mut self, name: &str, touched: &mut BTreeSet<AuthRecordId>) -> AuthResult {
         if self.is_enabled() && name == ROOT {
             return Err(AuthRefusal::InvalidAuthManagement);
         }
@@ -155,7 +155,7 @@ impl AuthStore {
         &mut self,
         change: &AuthUserChangePassword,
         touched: &mut BTreeSet<AuthRecordId>,
-    ) -> Checked {
+    ) -> AuthResult {
         let AuthUserChangePassword { name, password_hash } = change;
         let mut user = self.user(name).cloned().ok_or(AuthRefusal::UserNotFound)?;
         self.check_size(password_hash.len() as u64)?;
@@ -172,7 +172,7 @@ impl AuthStore {
         &mut self,
         grant: &AuthUserRole,
         touched: &mut BTreeSet<AuthRecordId>,
-    ) -> Checked {
+    ) -> AuthResult {
         let AuthUserRole { user: name, role } = grant;
         let mut user = self.user(name).cloned().ok_or(AuthRefusal::UserNotFound)?;
         if role != ROOT && self.role(role).is_none() {
@@ -190,7 +190,7 @@ impl AuthStore {
         &mut self,
         revoke: &AuthUserRole,
         touched: &mut BTreeSet<AuthRecordId>,
-    ) -> Checked {
+    ) -> AuthResult {
         let AuthUserRole { user: name, role } = revoke;
         if self.is_enabled() && name == ROOT && role == ROOT {
             return Err(AuthRefusal::InvalidAuthManagement);
@@ -203,7 +203,7 @@ impl AuthStore {
         Ok(())
     }
 
-    fn role_add(&mut self, name: &str, touched: &mut BTreeSet<AuthRecordId>) -> Checked {
+    fn role_add(&mut self, name: &str, touched: &mut BTreeSet<AuthRecordId>) -> AuthResult {
         if name.is_empty() {
             return Err(AuthRefusal::RoleEmpty);
         }
@@ -217,7 +217,7 @@ impl AuthStore {
         Ok(())
     }
 
-    fn role_delete(&mut self, name: &str, touched: &mut BTreeSet<AuthRecordId>) -> Checked {
+    fn role_delete(&mut self, name: &str, touched: &mut BTreeSet<AuthRecordId>) -> AuthResult {
         if self.is_enabled() && name == ROOT {
             return Err(AuthRefusal::InvalidAuthManagement);
         }
@@ -240,7 +240,7 @@ impl AuthStore {
         &mut self,
         grant: &AuthRoleGrant,
         touched: &mut BTreeSet<AuthRecordId>,
-    ) -> Checked {
+    ) -> AuthResult {
         let AuthRoleGrant { role: name, permission } = grant;
         let permission = permission.as_ref().ok_or(AuthRefusal::PermissionNotGiven)?;
         if !is_for_some_key(permission) {
@@ -271,7 +271,7 @@ impl AuthStore {
         &mut self,
         revoke: &AuthRoleRevoke,
         touched: &mut BTreeSet<AuthRecordId>,
-    ) -> Checked {
+    ) -> AuthResult {
         let AuthRoleRevoke { role: name, key, range_end } = revoke;
         let role = self.role(name).ok_or(AuthRefusal::RoleNotFound)?;
         let index = index_of(&role.permissions, key, range_end);
@@ -284,7 +284,7 @@ impl AuthStore {
     }
 
     /// Refuses an addition that would exceed the store's size limit.
-    fn check_size(&self, added: u64) -> Checked {
+    fn check_size(&self, added: u64) -> AuthResult {
         if self.bytes + added <= AUTH_BYTES_MAX {
             return Ok(());
         }
@@ -337,7 +337,7 @@ fn owned(bytes: &Bytes) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }
 
-fn at_most(what: &'static str, limit: usize, wanted: usize) -> Checked {
+fn at_most(what: &'static str, limit: usize, wanted: usize) -> AuthResult {
     if wanted <= limit { Ok(()) } else { Err(AuthRefusal::Full { what, limit: limit as u64 }) }
 }
 

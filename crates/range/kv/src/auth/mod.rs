@@ -209,7 +209,7 @@ impl AuthStore {
     }
 
     /// Whether the store was never changed.
-    pub(crate) fn is_fresh(&self) -> bool {
+    pub(crate) fn is_unmodified(&self) -> bool {
         *self == Self::default()
     }
 

@@ -12,9 +12,9 @@
 //! key that signs tokens is never saved.
 //!
 //! An `AuthStore` holds the users and roles of one etcd keyspace. Its *revision* counts their
-//! changes, and it is *fresh* if there was none. Login tokens carry the revision at which they were
-//! issued: a user whose password changed at revision 9 has `tokens_from` 9, which revokes older
-//! ones.
+//! changes, and it is *unmodified* if there was none. Login tokens carry the revision at which they
+//! were issued: a user whose password changed at revision 9 has `tokens_from` 9, which revokes
+//! older ones.
 //!
 //! A `Refusal` is an error for the client. The `"meta"` passed to `decode_record` only names a
 //! column family in its error.
@@ -68,7 +68,7 @@ impl AuthStore {
         });
         let settings = SavedSettings { revision: self.revision, is_enabled: self.is_enabled() };
         let settings =
-            record(SETTINGS, "", &|| encode_record(&settings)).filter(|_| !self.is_fresh());
+            record(SETTINGS, "", &|| encode_record(&settings)).filter(|_| !self.is_unmodified());
         roles.chain(users).chain(settings)
     }
 

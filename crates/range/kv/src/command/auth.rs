@@ -189,7 +189,7 @@ impl AuthPermission {
 
 impl EtcdAuthChange {
     /// Whether it changes nothing.
-    pub fn only_reads(&self) -> bool {
+    pub fn is_read_only(&self) -> bool {
         match self {
             Self::Status(())
             | Self::UserGet(_)

@@ -1,9 +1,13 @@
 //! The log commands of two-phase commit, for transactions whose keys are in several ranges
 //! (shards).
 //!
+//! As in etcd, a transaction has *compares* (conditions) and two *branches* of *steps*
+//! (operations): `success` runs if all compares hold, and `failure` otherwise.
+//!
 //! The range of the first key is the *home*, and its leader is the coordinator. It divides the
-//! transaction into one *share* per range. Every other range stores its share as a *part*, and
-//! *claims* (locks) its keys. For a transfer from `alice` in range 1 to `bob` in range 2:
+//! transaction into one *share* per range. Every other range stores its share as a prepared *part*,
+//! and *claims* (locks) its keys. It does not know the branch yet, so it does a dry run of both.
+//! For a transfer from `alice` in range 1 to `bob` in range 2:
 //!
 //! ```text
 //! range 2  Prepare  claims `bob`, tries both branches, stores the part, returns a Vote
@@ -12,19 +16,15 @@
 //! range 1  Forget   deletes the decision
 //! ```
 //!
-//! If the coordinator dies, [`Resolve`] looks up the decision for a waiting part. [`Replay`]
-//! rebuilds the results of a part for a client's retry. Ranges are addressed by a *position*, a key
-//! hash that they own, so that the address survives a split.
+//! The *decision* is the commit record, and states the branch. If the coordinator dies, [`Resolve`]
+//! looks it up for a waiting part. [`Replay`] rebuilds the results of a part for a client's retry.
+//! Ranges are addressed by a *position*, a key hash that they own, so that the address survives a
+//! split.
 //!
 //! `Prepare`, `Decide` and `Replay` must be [planned](super::Command::planned_for) for the epoch
 //! (the version of the range's boundaries) at which the shares were divided. Only `Decide` is
 //! deduplicated by the client's session. `Finish`, `Resolve` and `Forget` always work, even during
 //! an upgrade, and while the range rejects clients for a restore.
-//!
-//! As in etcd, a transaction has *compares* (conditions) and two *branches* of *steps*
-//! (operations): `success` runs if all compares hold, and `failure` otherwise. A part cannot know
-//! the branch before the home has seen all votes. The *decision* is the commit record, which states
-//! the branch.
 
 use holdfast_model::{LogIndex, Revision, Span};
 use prost::Message;
@@ -156,20 +156,20 @@ pub struct Vote {
     /// Whether the part's compares hold.
     #[prost(bool, tag = "1")]
     pub holds: bool,
-    /// The trial of the branch for compares that hold.
+    /// The dry run of the branch for compares that hold.
     #[prost(message, required, tag = "2")]
-    pub success: Trial,
-    /// The trial of the other branch.
+    pub success: DryRun,
+    /// The dry run of the other branch.
     #[prost(message, required, tag = "3")]
-    pub failure: Trial,
+    pub failure: DryRun,
     /// The state on which the part runs.
     #[prost(message, required, tag = "4")]
     pub base: SpanPoint,
 }
 
 impl Vote {
-    /// Returns the trial of a branch.
-    pub fn trial(&self, succeeded: bool) -> &Trial {
+    /// Returns the dry run of a branch.
+    pub fn trial(&self, succeeded: bool) -> &DryRun {
         if succeeded { &self.success } else { &self.failure }
     }
 }
@@ -177,15 +177,15 @@ impl Vote {
 /// The result of a dry run of one branch of a share: its use of the transaction's limits, and its
 /// error.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Trial {
+pub struct DryRun {
     /// The steps that count toward a limit, and the step that was refused.
     #[prost(message, repeated, tag = "1")]
-    pub steps: Vec<TriedStep>,
+    pub steps: Vec<DryRunStep>,
 }
 
-/// One step of a [`Trial`].
+/// One step of a [`DryRun`].
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct TriedStep {
+pub struct DryRunStep {
     /// Its index in the whole transaction.
     #[prost(uint32, tag = "1")]
     pub step: u32,
@@ -203,7 +203,8 @@ pub struct TriedStep {
     pub detail: u64,
 }
 
-/// A read point, with the range and the span that it belongs to.
+/// A read point (revision, log index and clock), with the range and the span of key hashes that it
+/// belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct SpanPoint {
     /// The ID of the range.

@@ -51,8 +51,8 @@ pub use backup::{
     REVISION_MAX, ReleaseMarks, Resume, SavedAuthRecord, SavedLease, Suspend,
 };
 pub use commit::{
-    Attempt, Decide, Finish, Forget, PARTS_BYTES_MAX, PARTS_MAX, Prepare, Replay, Resolve, Share,
-    SpanPoint, Trial, TriedStep, Vote,
+    Attempt, Decide, DryRun, DryRunStep, Finish, Forget, PARTS_BYTES_MAX, PARTS_MAX, Prepare,
+    Replay, Resolve, Share, SpanPoint, Vote,
 };
 pub use data::{Condition, Delete, DeleteRange, Increment, Put};
 pub use etcd::{

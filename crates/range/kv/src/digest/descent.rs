@@ -1,14 +1,14 @@
 //! Searches the Merkle trees of several replicas for the records in which they differ, without
 //! transferring all their keys.
 //!
-//! Each record is a leaf with a 64-bit *path*. The first 8 bits are the number of its *part* (a
+//! Each record is a leaf with a 64-bit *path*. The first 8 bits are the number of its *section* (a
 //! top-level subtree, such as all leases), and the other 56 are a hash of its key. A subtree
 //! consists of the records whose paths share a *prefix*. In each round, all replicas hash the
 //! subtrees of one [`Level`], and the search follows those that differ. A level has the children of
 //! some prefixes of `depth_bits` bits. The prefixes of the children are `step_bits` longer.
 //!
-//! For example, one record differs, in part 3:
-//! 1. The replicas hash the 65,536 subtrees of part 3 (`depth_bits` 8, `step_bits` 16). One
+//! For example, one record differs, in section 3:
+//! 1. The replicas hash the 65,536 subtrees of section 3 (`depth_bits` 8, `step_bits` 16). One
 //!    differs.
 //! 2. If it has several records on any replica, they hash its subtrees (`depth_bits` 24), and so
 //!    on.
@@ -21,7 +21,7 @@
 use std::collections::BTreeSet;
 
 use super::names::RecordName;
-use super::tree::{DIFFERENCES_MAX, Level, PART_BITS, SUBTREES_MAX, Subtree, Subtrees};
+use super::tree::{DIFFERENCES_MAX, Level, SECTION_BITS, SUBTREES_MAX, Subtree, Subtrees};
 
 /// The state of the search.
 #[derive(Debug)]
@@ -52,11 +52,11 @@ pub struct Differences {
 }
 
 impl Descent {
-    /// Begins at the parts in which the digests of the replicas differ.
+    /// Begins at the sections in which the digests of the replicas differ.
     pub fn new(digests: &[&[u64]]) -> Self {
-        let differs = |part: &usize| !are_equal(digests.iter().map(|all| all.get(*part)));
-        let prefixes = (0..super::PARTS).filter(differs).map(|part| part as u64).collect();
-        Self { level: children(prefixes, PART_BITS), is_complete: true }
+        let differs = |section: &usize| !are_equal(digests.iter().map(|all| all.get(*section)));
+        let prefixes = (0..super::SECTIONS).filter(differs).map(|section| section as u64).collect();
+        Self { level: children(prefixes, SECTION_BITS), is_complete: true }
     }
 
     /// Returns the level that all replicas have to read next.
@@ -92,7 +92,7 @@ impl Descent {
     pub fn differences(&self, reference: &Subtrees, own: &Subtrees) -> Differences {
         let mut records = Vec::new();
         for prefix in &self.level.prefixes {
-            let name = |leaf: &Subtree| RecordName::of(self.level.part(*prefix), &leaf.key);
+            let name = |leaf: &Subtree| RecordName::of(self.level.section(*prefix), &leaf.key);
             match (reference.get(prefix), own.get(prefix)) {
                 (expected, found) if expected == found => {}
                 (Some(expected), Some(found)) if expected.key == found.key => {

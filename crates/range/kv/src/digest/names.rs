@@ -1,7 +1,8 @@
 //! Translates the stored key of a record into terms that users know, such as a key, lease or lock.
 //!
 //! A comparison of replicas uses these names to report the records that differ. It divides the
-//! state into numbered *parts*: `KEY_PARTS` for the keys, and one for each other kind of record.
+//! state into numbered *sections*: `KEY_SECTIONS` for the keys, and one for each other kind of
+//! record.
 //!
 //! A *range* is one shard. A *session* is the state with which it deduplicates one client's writes.
 //! Its *settings* are its revision, clock, configuration, alarms and users.
@@ -9,9 +10,9 @@
 use bytes::Bytes;
 use holdfast_model::{ClientId, LeaseId};
 
-use super::{EXPIRY, KEY_PARTS, LEASES, LOCKS, SESSIONS, SETTINGS};
+use super::{EXPIRY, KEY_SECTIONS, LEASES, LOCKS, SESSIONS, SETTINGS};
 use crate::records::{
-    Attachment, ExpiryEntry, Subject, attachment_from_key, lease_from_key, session_from_key,
+    Attachment, ExpiryEntry, ExpirySubject, attachment_from_key, lease_from_key, session_from_key,
 };
 
 /// The name of a record of a range's state.
@@ -31,7 +32,7 @@ pub enum RecordSubject {
     Lease(LeaseId),
     /// A session with its stored results.
     Session(ClientId),
-    /// All of [`StatePart::Settings`](super::StatePart::Settings).
+    /// All of [`StateSection::Settings`](super::StateSection::Settings).
     Settings,
     /// Unknown, because this stored key cannot be decoded.
     Malformed(Bytes),
@@ -47,24 +48,24 @@ pub enum IndexEntry {
 }
 
 impl RecordName {
-    /// Decodes the stored key of a record of a part.
-    pub(super) fn of(part: usize, key: &Bytes) -> Self {
+    /// Decodes the stored key of a record of a section.
+    pub(super) fn of(section: usize, key: &Bytes) -> Self {
         let malformed = || (RecordSubject::Malformed(key.clone()), None);
-        let (subject, index) = decode(part, key).unwrap_or_else(malformed);
+        let (subject, index) = decode(section, key).unwrap_or_else(malformed);
         Self { subject, index }
     }
 }
 
-fn decode(part: usize, key: &Bytes) -> Option<(RecordSubject, Option<IndexEntry>)> {
-    Some(match part {
-        0..KEY_PARTS => (RecordSubject::Key(key.clone()), None),
+fn decode(section: usize, key: &Bytes) -> Option<(RecordSubject, Option<IndexEntry>)> {
+    Some(match section {
+        0..KEY_SECTIONS => (RecordSubject::Key(key.clone()), None),
         EXPIRY => {
             let ExpiryEntry { at_ms, subject } = ExpiryEntry::from_key(key).ok()?;
             let subject = match subject {
-                Subject::Key(key) => RecordSubject::Key(key),
-                Subject::Lock(name) => RecordSubject::Lock(name),
-                Subject::Lease(lease) => RecordSubject::Lease(lease),
-                Subject::Session(client) => RecordSubject::Session(client),
+                ExpirySubject::Key(key) => RecordSubject::Key(key),
+                ExpirySubject::Lock(name) => RecordSubject::Lock(name),
+                ExpirySubject::Lease(lease) => RecordSubject::Lease(lease),
+                ExpirySubject::Session(client) => RecordSubject::Session(client),
             };
             (subject, Some(IndexEntry::Expiry(at_ms)))
         }

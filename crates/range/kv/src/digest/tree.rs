@@ -1,10 +1,10 @@
 //! A replica's state at one log index, as a Merkle tree whose levels are computed on request.
 //!
 //! Replicas compare these trees to find the records in which they differ. The top-level subtrees
-//! are called *parts*: 64 for the keys, and one each for the expiry index, leases, locks, sessions
-//! and settings. Each record is a leaf with a path of 64 bits:
+//! are called *sections*: 64 for the keys, and one each for the expiry index, leases, locks,
+//! sessions and settings. Each record is a leaf with a path of 64 bits:
 //! ```text
-//! number of its part 8 ‖ hash of its whole key 56
+//! number of its section 8 ‖ hash of its whole key 56
 //! ```
 //! The hash by which keys are assigned to shards would not do, because many keys can share it. The
 //! hash of a subtree is the sum of the hashes of its leaves, so they can be added in any order. The
@@ -21,16 +21,16 @@ use bytes::Bytes;
 use holdfast_lsm::{Family, HeldState, Record, Scan};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
-use super::{EXPIRY, KEY_PARTS, LEASES, LOCKS, SESSIONS, SETTINGS, part_of};
+use super::{EXPIRY, KEY_SECTIONS, LEASES, LOCKS, SESSIONS, SETTINGS, section_of};
 use crate::Result;
 use crate::foreign::is_owned;
-use crate::hash::{field, session, session_table, settings, word};
-use crate::reader::{Published, SharedState};
+use crate::hash::{hash_bytes, hash_u64, session, session_table, settings};
+use crate::reader::{RangeMetadata, SharedState};
 
 /// Maximum number of differing records that are reported for one replica.
 pub const DIFFERENCES_MAX: usize = 100;
-/// Bits of a path that hold the number of the part.
-pub(super) const PART_BITS: u32 = 8;
+/// Bits of a path that hold the number of the section.
+pub(super) const SECTION_BITS: u32 = 8;
 /// Maximum number of subtrees of a level. Wide levels save scans.
 pub(super) const SUBTREES_MAX: usize = 1 << 16;
 /// Bytes that a record counts besides its key and value.
@@ -40,20 +40,20 @@ const RECORD_BYTES: usize = 16;
 /// state.
 pub struct MerkleTree {
     /// The storage engine's snapshot.
-    pub(super) held: HeldState,
+    pub(super) snapshot: HeldState,
     /// The configuration and other settings at that snapshot.
-    pub(super) published: Arc<Published>,
+    pub(super) metadata: Arc<RangeMetadata>,
     /// The state that all readers of the replica share.
     pub(super) shared: Arc<SharedState>,
 }
 
 impl MerkleTree {
-    /// Returns the number of a record's part; `None` if the record belongs to another range since a
-    /// split, because a replica may or may not have dropped it.
-    fn part(&self, family: Family, key: &[u8]) -> Option<usize> {
-        let part = match family {
+    /// Returns the number of a record's section; `None` if the record belongs to another range
+    /// since a split, because a replica may or may not have dropped it.
+    fn section(&self, family: Family, key: &[u8]) -> Option<usize> {
+        let section = match family {
             Family::Data => {
-                return part_of(self.published.config?.span, holdfast_model::position(key));
+                return section_of(self.metadata.config?.span, holdfast_model::position(key));
             }
             Family::Expiry => EXPIRY,
             Family::Lease => LEASES,
@@ -61,42 +61,42 @@ impl MerkleTree {
             // Sessions and settings are not compared record by record.
             Family::Session | Family::Meta => return None,
         };
-        is_owned(self.published.span(), family, key).then_some(part)
+        is_owned(self.metadata.span(), family, key).then_some(section)
     }
 
     /// Returns the path of a record. The log index seeds the hash, so two keys that collide do not
     /// do so again in the next check.
-    fn path(&self, part: usize, key: &[u8]) -> u64 {
-        let hash = xxh3_64_with_seed(key, self.held.point().index.0);
-        ((part as u64) << (u64::BITS - PART_BITS)) | (hash >> PART_BITS)
+    fn path(&self, section: usize, key: &[u8]) -> u64 {
+        let hash = xxh3_64_with_seed(key, self.snapshot.point().index.0);
+        ((section as u64) << (u64::BITS - SECTION_BITS)) | (hash >> SECTION_BITS)
     }
 }
 
 /// A resumable scan of the families that are compared record by record.
-pub(super) struct Walk {
+pub(super) struct RecordScan {
     /// The families that are left, the current one last.
     families: Vec<Family>,
     scan: Option<Scan>,
 }
 
-impl Walk {
-    /// Begins a scan that covers the parts with these numbers, which are ascending.
-    pub(super) fn over(parts: impl Iterator<Item = usize>) -> Self {
-        let family = |part| match part {
-            0..KEY_PARTS => Some(Family::Data),
+impl RecordScan {
+    /// Begins a scan that covers the sections with these numbers, which are ascending.
+    pub(super) fn over(sections: impl Iterator<Item = usize>) -> Self {
+        let family = |section| match section {
+            0..KEY_SECTIONS => Some(Family::Data),
             EXPIRY => Some(Family::Expiry),
             LEASES => Some(Family::Lease),
             LOCKS => Some(Family::Lock),
             _ => None,
         };
-        let mut families: Vec<Family> = parts.filter_map(family).collect();
+        let mut families: Vec<Family> = sections.filter_map(family).collect();
         families.dedup();
         families.reverse();
         Self { families, scan: None }
     }
 
-    /// Visits records, each with the number of its part, until `bytes_max` bytes were read. Returns
-    /// whether the scan has finished.
+    /// Visits records, each with the number of its section, until `bytes_max` bytes were read.
+    /// Returns whether the scan has finished.
     pub(super) fn advance(
         &mut self,
         tree: &MerkleTree,
@@ -109,7 +109,7 @@ impl Walk {
                 return Ok(false);
             }
             if self.scan.is_none() {
-                self.scan = Some(tree.held.scan(family)?);
+                self.scan = Some(tree.snapshot.scan(family)?);
             }
             let Some((key, record)) = self.scan.as_mut().and_then(Scan::next).transpose()? else {
                 self.scan = None;
@@ -117,23 +117,23 @@ impl Walk {
                 continue;
             };
             bytes += key.len() + record.value.len() + RECORD_BYTES;
-            if let Some(part) = tree.part(family, &key) {
-                visit(part, &key, &record);
+            if let Some(section) = tree.section(family, &key) {
+                visit(section, &key, &record);
             }
         }
         Ok(true)
     }
 }
 
-/// Adds a record of a part to `hash`. `field` hashes bytes with their length, and `word` a number.
-pub(super) fn add_record(hash: &mut Xxh3, part: usize, key: &[u8], record: &Record) {
-    field(hash, key);
-    if part < KEY_PARTS {
+/// Adds a record of a section to `hash`.
+pub(super) fn add_record(hash: &mut Xxh3, section: usize, key: &[u8], record: &Record) {
+    hash_bytes(hash, key);
+    if section < KEY_SECTIONS {
         // The revision of a key, and the order of the change within that revision.
-        word(hash, record.seq);
-        word(hash, u64::from(record.ordinal));
+        hash_u64(hash, record.seq);
+        hash_u64(hash, u64::from(record.ordinal));
     }
-    field(hash, &record.value);
+    hash_bytes(hash, &record.value);
 }
 
 /// A request for the children of some subtrees, or for the keys of leaves.
@@ -151,19 +151,19 @@ pub struct Level {
 impl Level {
     /// Whether it lies within the tree, and its result within the limits.
     fn is_valid(&self) -> bool {
-        self.depth_bits >= PART_BITS
+        self.depth_bits >= SECTION_BITS
             && self.depth_bits.saturating_add(self.step_bits) <= u64::BITS
             && self.prefixes.len() <= DIFFERENCES_MAX
             && self.prefixes.len() <= SUBTREES_MAX >> self.step_bits
     }
 
-    /// Returns the number of the part that contains one of its subtrees.
-    pub(super) fn part(&self, prefix: u64) -> usize {
-        (prefix >> (self.depth_bits - PART_BITS)) as usize
+    /// Returns the number of the section that contains one of its subtrees.
+    pub(super) fn section(&self, prefix: u64) -> usize {
+        (prefix >> (self.depth_bits - SECTION_BITS)) as usize
     }
 
-    fn parts(&self) -> impl Iterator<Item = usize> {
-        self.prefixes.iter().map(|prefix| self.part(*prefix))
+    fn sections(&self) -> impl Iterator<Item = usize> {
+        self.prefixes.iter().map(|prefix| self.section(*prefix))
     }
 
     /// Adds a leaf to its subtree, if that is requested. Only then is its content hashed.
@@ -200,16 +200,16 @@ pub type Subtrees = BTreeMap<u64, Subtree>;
 pub struct LevelReader {
     tree: Arc<MerkleTree>,
     level: Level,
-    walk: Walk,
+    record_scan: RecordScan,
     subtrees: Subtrees,
 }
 
 impl LevelReader {
     /// Returns `None` if the level is outside the tree, or larger than any that a
-    /// [`Descent`](super::Descent) requests.
+    /// [`MerkleDiff`](super::MerkleDiff) requests.
     pub fn new(tree: Arc<MerkleTree>, level: Level) -> Option<Self> {
-        let walk = level.is_valid().then(|| Walk::over(level.parts()))?;
-        Some(Self { tree, level, walk, subtrees: Subtrees::new() })
+        let record_scan = level.is_valid().then(|| RecordScan::over(level.sections()))?;
+        Some(Self { tree, level, record_scan, subtrees: Subtrees::new() })
     }
 
     /// Reads at least `bytes_max` bytes more, or the rest, and returns the subtrees once everything
@@ -223,23 +223,24 @@ impl LevelReader {
     }
 
     fn read_records(&mut self, bytes_max: usize) -> Result<Option<Subtrees>> {
-        let Self { tree, level, walk, subtrees } = self;
-        let is_finished = walk.advance(tree, bytes_max, |part, key, record| {
-            let path = tree.path(part, key);
-            level.add(subtrees, path, key, |hash| add_record(hash, part, key, record));
+        let Self { tree, level, record_scan, subtrees } = self;
+        let is_finished = record_scan.advance(tree, bytes_max, |section, key, record| {
+            let path = tree.path(section, key);
+            level.add(subtrees, path, key, |hash| add_record(hash, section, key, record));
         })?;
         if !is_finished {
             return Ok(None);
         }
-        if level.parts().any(|part| part == SESSIONS) {
-            for (client, stored) in session_table(tree.held.scan(Family::Session)?)? {
+        if level.sections().any(|section| section == SESSIONS) {
+            for (client, stored) in session_table(tree.snapshot.scan(Family::Session)?)? {
                 let key = client.to_bytes();
                 let path = tree.path(SESSIONS, &key);
                 level.add(subtrees, path, &key, |hash| session(hash, client, &stored));
             }
         }
         let path = tree.path(SETTINGS, &[]);
-        level.add(subtrees, path, &[], |hash| settings(hash, tree.held.point(), &tree.published));
+        level
+            .add(subtrees, path, &[], |hash| settings(hash, tree.snapshot.point(), &tree.metadata));
         Ok(Some(std::mem::take(subtrees)))
     }
 }

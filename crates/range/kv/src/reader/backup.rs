@@ -28,7 +28,7 @@ use holdfast_lsm::{Change, ReadPoint, VersionPosition, VersionQuery};
 use holdfast_model::{History, LeaseId, RangeEpoch, Revision, Span, position as position_of};
 use prost::Message;
 
-use super::{Published, Reader};
+use super::{RangeMetadata, Reader};
 use crate::backup_state::KeptMark;
 use crate::command::{
     AuthSet, DELETION_TIMES_APPLY_VERSION, KeyVersion, SavedAuthRecord, SavedLease,
@@ -131,7 +131,7 @@ pub struct BackupPage {
     pub bytes: usize,
 }
 
-// A `Reader` reads the state of one replica. `published` is the part of it that is kept in memory.
+// A `Reader` reads the state of one replica. Its `metadata` is kept in memory.
 impl Reader {
     /// Whether the range is suspended. Reads do not check this: the caller must refuse clients.
     /// Cost: one atomic load.
@@ -142,22 +142,22 @@ impl Reader {
     /// Returns the progress marker of the last *import*, the command with which a restore or a
     /// migration from etcd loads data. It is empty unless the range is suspended.
     pub fn import_cursor(&self) -> Bytes {
-        self.shared.published.load().backup.cursor.clone()
+        self.shared.metadata.load().backup.cursor.clone()
     }
 
     /// Whether users have been imported since the range was suspended.
     pub fn has_imported_users(&self) -> bool {
-        self.shared.published.load().backup.has_imported_users
+        self.shared.metadata.load().backup.has_imported_users
     }
 
     /// Returns the kept marks, the oldest first. Those below [`Reader::compacted`] hold disk space.
     pub fn kept_marks(&self) -> Vec<KeptMark> {
-        self.shared.published.load().backup.kept.clone()
+        self.shared.metadata.load().backup.kept.clone()
     }
 
     /// Returns the lowest `since` of a page of versions.
     pub fn oldest_since(&self, uses_kept_marks: bool) -> Revision {
-        oldest_since(&self.shared.published.load(), uses_kept_marks)
+        oldest_since(&self.shared.metadata.load(), uses_kept_marks)
     }
 
     /// Returns all that is known about the times of deletions, in no particular order. `now_ms` and
@@ -165,15 +165,15 @@ impl Reader {
     pub fn time_marks(&self, now_ms: u64, wall_ms: u64) -> Vec<TimeMark> {
         // Load the point first: what is published after it covers its deletions.
         let point = self.point();
-        let published = self.shared.published.load();
+        let metadata = self.shared.metadata.load();
         let now_ms = now_ms.max(point.clock_ms);
-        // The marks of the history are in range time, whose lag may have arisen before or after.
+        // Revision samples are in range time, whose lag may have arisen before or after.
         let converted = |revision, clock_ms: u64| {
             let age_ms = now_ms.saturating_sub(clock_ms);
             let slew_ms = (age_ms / 1_000).min(SLEW_MS_MAX);
             let lagging_ms = wall_ms.saturating_sub(age_ms);
             // An imported deletion is older than the entry that imported it.
-            let may_precede_import = clock_ms <= published.backup.resumed_at_ms;
+            let may_precede_import = clock_ms <= metadata.backup.resumed_at_ms;
             let after_ms = if may_precede_import { 0 } else { clock_ms.min(lagging_ms) };
             TimeMark {
                 revision,
@@ -182,11 +182,14 @@ impl Reader {
             }
         };
         let mut last = converted(point.revision.0, point.clock_ms);
-        if published.config.is_some_and(|of| of.apply_version >= DELETION_TIMES_APPLY_VERSION) {
-            last.before_ms = last.before_ms.min(published.deletions.latest_ms);
+        if metadata.config.is_some_and(|of| of.apply_version >= DELETION_TIMES_APPLY_VERSION) {
+            last.before_ms = last.before_ms.min(metadata.deletions.latest_ms);
         }
-        let of_history = published.marks.iter().map(|mark| converted(mark.revision, mark.clock_ms));
-        published.deletions.marks.iter().copied().chain(of_history).chain([last]).collect()
+        let of_history = metadata
+            .revision_samples
+            .iter()
+            .map(|sample| converted(sample.revision, sample.clock_ms));
+        metadata.deletions.marks.iter().copied().chain(of_history).chain([last]).collect()
     }
 
     /// Returns the newest revision that is known to be at least `age_ms` old at range time
@@ -199,20 +202,24 @@ impl Reader {
     /// [`Error::Compacted`] if history does not reach back that far; [`Error::WrongSpan`].
     pub fn revision_aged(&self, age_ms: u64, now_ms: u64) -> Result<Option<Revision>> {
         let point = self.point();
-        let published = self.shared.published.load();
-        let config = published.config.ok_or(Error::WrongSpan { epoch: RangeEpoch(0) })?;
+        let metadata = self.shared.metadata.load();
+        let config = metadata.config.ok_or(Error::WrongSpan { epoch: RangeEpoch(0) })?;
         let History::Duration(kept) = config.history else { return Ok(None) };
         let horizon_ms = now_ms.max(point.clock_ms).checked_sub(age_ms);
         if horizon_ms.is_some_and(|horizon_ms| point.clock_ms <= horizon_ms) {
             return Ok(Some(point.revision));
         }
-        let mark = published.marks.iter().rev().find(|mark| Some(mark.clock_ms) <= horizon_ms);
-        let revision = Revision(mark.map_or(0, |mark| mark.revision));
-        let oldest = published.compacted;
+        let sample = metadata
+            .revision_samples
+            .iter()
+            .rev()
+            .find(|sample| Some(sample.clock_ms) <= horizon_ms);
+        let revision = Revision(sample.map_or(0, |sample| sample.revision));
+        let oldest = metadata.compacted;
         if revision < oldest && u128::from(age_ms) > kept.as_millis() {
             return Err(Error::Compacted { oldest });
         }
-        // Marks are published before the state that they belong to.
+        // Samples are published before the state that they belong to.
         Ok(Some(revision.max(oldest).min(point.revision)))
     }
 
@@ -239,8 +246,8 @@ impl Reader {
     fn read_backup_page(&self, request: &BackupRequest) -> Result<BackupPage> {
         // Load the point first: what is published after it can only refuse more.
         let point = self.point();
-        let published = self.shared.published.load_full();
-        let config = self.planned(published.config)?;
+        let metadata = self.shared.metadata.load_full();
+        let config = self.config_at_planned_epoch(metadata.config)?;
         let mut page = empty_page(request, config, point)?;
         let position = match request.cursor.first() {
             None => None,
@@ -253,21 +260,21 @@ impl Reader {
         };
         let next = match request.part {
             BackupPart::Versions => {
-                check_history(request, &published, page.since)?;
+                check_history(request, &metadata, page.since)?;
                 self.fill_versions(&mut page, request, position, bytes_max)?
             }
             BackupPart::Leases => self.fill_leases(&mut page, position, bytes_max)?,
-            BackupPart::Auth => fill_auth(&mut page, &published, position, bytes_max),
+            BackupPart::Auth => fill_auth(&mut page, &metadata, position, bytes_max),
             BackupPart::AuthSet if position.is_some() => return Err(BAD_CURSOR),
             BackupPart::AuthSet => {
-                page.bytes = page.auth_set.insert(published.auth.to_set()).encoded_len();
+                page.bytes = page.auth_set.insert(metadata.auth.to_set()).encoded_len();
                 None
             }
         };
         if let Some(next) = next {
             page.next = [&[request.part as u8], next.as_slice()].concat().into();
         }
-        self.confirmed(config, Ok(page))
+        self.unless_epoch_changed(config, Ok(page))
     }
 
     /// The engine checks its own floor on the state that it then reads, so a compaction or a
@@ -317,7 +324,7 @@ impl Reader {
         let mut last = LeaseId(position.map_or(Ok(0), id).map_err(|_| BAD_CURSOR)?);
         let view = self.engine.view();
         for examined in 1..=LEASES_EXAMINED_MAX {
-            self.check_wanted(examined)?;
+            self.check_cancelled(examined)?;
             let Some((id, record)) = Self::lease_after(&view, last, page.span)? else {
                 return Ok(None);
             };
@@ -361,26 +368,22 @@ fn empty_page(
 }
 
 /// Rejects a read from `since` on unless the replicated state retains that history.
-fn check_history(request: &BackupRequest, published: &Published, since: Revision) -> Result<()> {
-    let oldest = oldest_since(published, request.uses_kept_marks);
+fn check_history(request: &BackupRequest, metadata: &RangeMetadata, since: Revision) -> Result<()> {
+    let oldest = oldest_since(metadata, request.uses_kept_marks);
     if since < oldest { Err(Error::Compacted { oldest }) } else { Ok(()) }
 }
 
-fn oldest_since(published: &Published, uses_kept_marks: bool) -> Revision {
-    if uses_kept_marks {
-        published.backup.watermark(published.compacted)
-    } else {
-        published.compacted
-    }
+fn oldest_since(metadata: &RangeMetadata, uses_kept_marks: bool) -> Revision {
+    if uses_kept_marks { metadata.backup.watermark(metadata.compacted) } else { metadata.compacted }
 }
 
 fn fill_auth(
     page: &mut BackupPage,
-    published: &Published,
+    metadata: &RangeMetadata,
     position: Option<Bytes>,
     bytes_max: usize,
 ) -> Option<Vec<u8>> {
-    for record in published.auth.saved(&position.unwrap_or_default()) {
+    for record in metadata.auth.saved(&position.unwrap_or_default()) {
         if page.bytes >= bytes_max {
             return page.auth.last().map(|last| last.name.to_vec());
         }

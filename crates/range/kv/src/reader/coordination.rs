@@ -5,8 +5,8 @@
 //! *range time* is its replicated clock.
 //!
 //! A lease ID contains a *position*, the hash that determines its range. An *attachment* is a
-//! record that ties a key or lock to a lease. `in_span` runs a read, and fails if the span changes
-//! meanwhile. The *epoch* increases with each split.
+//! record that ties a key or lock to a lease. A read fails if the range splits meanwhile, which
+//! increases its *epoch*.
 
 use std::ops::Bound;
 
@@ -46,7 +46,7 @@ impl Reader {
     /// [`Error::WrongSpan`] if the lease is in another range; engine errors;
     /// [`Error::MalformedRecord`].
     pub fn lease(&self, id: LeaseId) -> Result<Option<LeaseInfo>> {
-        self.of_own_lease(id, || self.read_lease(&self.engine.view(), id))
+        self.read_own_lease(id, || self.read_lease(&self.engine.view(), id))
     }
 
     /// Returns a lease and its keys, as of one moment. The list ends early once it exceeds
@@ -59,7 +59,7 @@ impl Reader {
         id: LeaseId,
         bytes_max: usize,
     ) -> Result<Option<(LeaseInfo, Vec<Bytes>)>> {
-        self.of_own_lease(id, || {
+        self.read_own_lease(id, || {
             let view = self.engine.view();
             let Some(lease) = self.read_lease(&view, id)? else { return Ok(None) };
             Ok(Some((lease, attached_keys(&view, id, &Bytes::new(), usize::MAX, bytes_max)?)))
@@ -67,8 +67,8 @@ impl Reader {
     }
 
     /// Runs a read about a lease, if it is in the range's span.
-    fn of_own_lease<T>(&self, id: LeaseId, read: impl FnOnce() -> Result<T>) -> Result<T> {
-        self.in_span(|config| {
+    fn read_own_lease<T>(&self, id: LeaseId, read: impl FnOnce() -> Result<T>) -> Result<T> {
+        self.with_stable_span(|config| {
             if config.span.contains(id.position()) {
                 read()
             } else {
@@ -80,8 +80,12 @@ impl Reader {
     /// Runs a read of the keys or the owner of a lease. Such a read serves to authorize a write. If
     /// the lease is in another range, and this range has never split (epoch 1), the read finds
     /// nothing instead of failing, because apply will refuse that write anyway.
-    fn detail_of_lease<T>(&self, id: LeaseId, read: impl FnOnce() -> Result<T>) -> Result<T> {
-        self.in_span(|config| {
+    fn read_for_authorization<T>(
+        &self,
+        id: LeaseId,
+        read: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
+        self.with_stable_span(|config| {
             if config.epoch.0 <= 1 || config.span.contains(id.position()) {
                 read()
             } else {
@@ -100,7 +104,7 @@ impl Reader {
     /// # Errors
     /// As [`Reader::lease`].
     pub fn lease_owner(&self, id: LeaseId) -> Result<Bytes> {
-        self.detail_of_lease(id, || self.read_lease_owner(id))
+        self.read_for_authorization(id, || self.read_lease_owner(id))
     }
 
     fn read_lease_owner(&self, id: LeaseId) -> Result<Bytes> {
@@ -116,7 +120,7 @@ impl Reader {
     /// # Errors
     /// As [`Reader::lease`].
     pub fn lease_cached(&self, id: LeaseId) -> Result<Cached<Option<LeaseInfo>>> {
-        self.of_own_lease(id, || self.read_lease_cached(id))
+        self.read_own_lease(id, || self.read_lease_cached(id))
     }
 
     fn read_lease_cached(&self, id: LeaseId) -> Result<Cached<Option<LeaseInfo>>> {
@@ -132,7 +136,7 @@ impl Reader {
     /// # Errors
     /// As [`Reader::lease`].
     pub fn leases(&self, after: LeaseId, limit: usize) -> Result<Vec<LeaseInfo>> {
-        self.in_span(|config| self.read_leases(config.span, after, limit))
+        self.with_stable_span(|config| self.read_leases(config.span, after, limit))
     }
 
     fn read_leases(&self, span: Span, after: LeaseId, limit: usize) -> Result<Vec<LeaseInfo>> {
@@ -180,7 +184,7 @@ impl Reader {
 
     fn lease_info(&self, id: LeaseId, record: &LeaseRecord) -> LeaseInfo {
         let LeaseRecord { ttl_ms, expires_at_ms, attached, .. } = *record;
-        let backup = &self.shared.published.load().backup;
+        let backup = &self.shared.metadata.load().backup;
         let expires_at_ms = backup.lease_expiry_ms(expires_at_ms, ttl_ms);
         LeaseInfo {
             id,
@@ -196,7 +200,7 @@ impl Reader {
     /// # Errors
     /// As [`Reader::lease`].
     pub fn lease_keys(&self, id: LeaseId, after: &Bytes, limit: usize) -> Result<Vec<Bytes>> {
-        self.detail_of_lease(id, || {
+        self.read_for_authorization(id, || {
             attached_keys(&self.engine.view(), id, after, limit, usize::MAX)
         })
     }
@@ -208,7 +212,7 @@ impl Reader {
     /// # Errors
     /// [`Error::WrongSpan`]; otherwise as [`Reader::lease`].
     pub fn lock(&self, name: &Bytes) -> Result<LockState> {
-        self.in_span(|config| self.read_lock(&self.engine.view(), config, name))
+        self.with_stable_span(|config| self.read_lock(&self.engine.view(), config, name))
     }
 
     /// Returns at most `limit` held locks by name: those whose names start with `prefix` and come
@@ -222,7 +226,7 @@ impl Reader {
         after: &Bytes,
         limit: usize,
     ) -> Result<Vec<(Bytes, LockState)>> {
-        self.in_span(|config| self.read_locks(config, prefix, after, limit))
+        self.with_stable_span(|config| self.read_locks(config, prefix, after, limit))
     }
 
     fn read_locks(

@@ -5,13 +5,10 @@
 //! and are not removed yet, which reads hide. So the keys are scanned if such a key may exist, and
 //! whenever the engine has no sums.
 //!
-//! A `View` is the state that one read sees: its *read point* (revision, log index and replicated
-//! clock), the configuration of the range (the shard), and `hide_ms`, the time up to which expired
-//! keys are hidden.
-//!
-//! `is_wanted` and `check_wanted` stop a read that its caller has cancelled. A *span* is the
-//! interval of key hashes that the range owns. `published` is the state that readers get from
-//! memory, including the configuration.
+//! A `ReadView` is the state that one read sees: its *read point* (revision, log index and
+//! replicated clock), the configuration of the range (the shard), and the time up to which expired
+//! keys are hidden. A *span* is the interval of key hashes that the range owns. `is_wanted` returns
+//! false once the caller has cancelled the read.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -23,9 +20,9 @@ use holdfast_lsm::{Family, ReadPoint};
 use holdfast_model::Span;
 
 use super::pages::successor;
-use super::{At, Reader, View, newest};
+use super::{At, ReadView, Reader, newest};
 use crate::records::ExpiryClass;
-use crate::working::interval;
+use crate::write_buffer::interval;
 use crate::{Result, record_expires_at_ms};
 
 /// Maximum number of keys that one `count` examines.
@@ -59,7 +56,7 @@ impl Reader {
     /// keys had to be examined, also returns the position to continue from.
     pub(super) fn count_keys(
         &self,
-        view: &View,
+        view: &ReadView,
         start: &Bytes,
         end: &Bytes,
         examined_max: usize,
@@ -79,8 +76,8 @@ impl Reader {
     }
 
     /// Whether the view may hide a stored key because it has expired.
-    fn may_hide_keys(&self, view: &View) -> Result<bool> {
-        let Some(clock_ms) = view.hide_ms else { return Ok(false) };
+    fn may_hide_keys(&self, view: &ReadView) -> Result<bool> {
+        let Some(clock_ms) = view.expiry_cutoff_ms else { return Ok(false) };
         // The expiry index lists keys by their expiry time, and has no entry before the time
         // `floor_ms`.
         let floor_ms = self.shared.floors.load().of(ExpiryClass::Keys);
@@ -99,23 +96,23 @@ impl Reader {
         }
         // The index keeps no history, so it is valid only from the revision of its last removal on.
         // This is checked last, since apply may have removed an entry while the index was read.
-        Ok(view.point.revision.0 < self.shared.indexed_since.load(Ordering::SeqCst))
+        Ok(view.point.revision.0 < self.shared.expiry_index_valid_from.load(Ordering::SeqCst))
     }
 
     /// Returns the engine's count, unless a Raft snapshot may have replaced the state meanwhile.
     /// The engine then briefly does not know which keys the range owns, and its sums include those
     /// of other ranges.
-    fn count_by_sums(&self, view: &View, start: &Bytes, end: &Bytes) -> Result<Option<u64>> {
-        let before = self.shared.published.load_full();
+    fn count_by_sums(&self, view: &ReadView, start: &Bytes, end: &Bytes) -> Result<Option<u64>> {
+        let before = self.shared.metadata.load_full();
         let count = self.engine.count(interval(start, end), view.point, self.is_wanted.clone())?;
         let is_settled =
-            || before.config.is_some() && Arc::ptr_eq(&before, &self.shared.published.load());
+            || before.config.is_some() && Arc::ptr_eq(&before, &self.shared.metadata.load());
         Ok(count.filter(|_| view.config.span == Span::ALL || is_settled()))
     }
 
     fn count_by_visits(
         &self,
-        view: &View,
+        view: &ReadView,
         start: &Bytes,
         end: &Bytes,
         examined_max: usize,
@@ -131,10 +128,11 @@ impl Reader {
             expires_at,
             is_wanted,
             |key, expires_at_ms| {
-                let is_hidden = view.hide_ms.zip(expires_at_ms).is_some_and(|(now, at)| at <= now);
+                let is_hidden =
+                    view.expiry_cutoff_ms.zip(expires_at_ms).is_some_and(|(now, at)| at <= now);
                 count += u64::from(!is_hidden && view.config.owns(key));
                 examined += 1;
-                wanted = self.check_wanted(examined);
+                wanted = self.check_cancelled(examined);
                 if examined < examined_max && wanted.is_ok() {
                     return true;
                 }

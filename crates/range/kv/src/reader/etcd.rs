@@ -11,10 +11,10 @@ use bytes::Bytes;
 use holdfast_lsm::Family;
 use holdfast_model::{LeaseId, Revision};
 
-use super::{At, Reader, ScanRequest, View, visible_entry};
-use crate::apply::{BulkDeletion, EtcdTxnState, Needs, OpError, OpResult, evaluate_etcd};
+use super::{At, ReadView, Reader, ScanRequest, visible_entry};
+use crate::apply::{BulkDeletion, EtcdTxnState, OpError, OpResult, Projection, evaluate_etcd};
 use crate::command::{EtcdKeys, EtcdTxn, Put};
-use crate::working::Visit;
+use crate::write_buffer::Visit;
 use crate::{Entry, EtcdOutcome, Previous, Refusal, Result};
 
 const READ_ONLY: Refusal =
@@ -25,7 +25,7 @@ struct ReadOnlyState<'r> {
     reader: &'r Reader,
     /// The revision that is read, the time up to which expired keys are hidden, and the
     /// configuration of the range (the shard).
-    view: &'r View,
+    view: &'r ReadView,
     compacted: Revision,
 }
 
@@ -56,32 +56,34 @@ impl Reader {
 impl ReadOnlyState<'_> {
     /// Returns the state of the transaction, or that of an older revision, in which expired keys
     /// are not hidden.
-    fn view_at(&self, revision: Option<Revision>) -> View {
-        let View { point, hide_ms, config } = *self.view;
+    fn view_at(&self, revision: Option<Revision>) -> ReadView {
+        let ReadView { point, expiry_cutoff_ms, config } = *self.view;
         match revision {
-            Some(revision) => View { point: point.at_revision(revision), hide_ms: None, config },
-            None => View { point, hide_ms, config },
+            Some(revision) => {
+                ReadView { point: point.at_revision(revision), expiry_cutoff_ms: None, config }
+            }
+            None => ReadView { point, expiry_cutoff_ms, config },
         }
     }
 
     fn visit_at(
         &self,
-        view: &View,
+        view: &ReadView,
         keys: &EtcdKeys,
-        needs: Needs,
+        projection: Projection,
         each: &mut dyn FnMut(Entry) -> Visit,
     ) -> Result<()> {
         match keys {
             EtcdKeys::One(key) => {
                 // Fails if the key belongs to another shard.
-                self.reader.check_span(view, key)?;
+                self.reader.check_owned(view, key)?;
                 let record = self.reader.engine.get(Family::Data, key, view.point)?;
                 visible_entry(view, key, record)?.map(each);
             }
             EtcdKeys::Interval(start, end) => {
                 let all = ScanRequest::new(start.clone(), end.clone());
-                let request = ScanRequest { keys_only: needs == Needs::Keys, ..all };
-                self.reader.walk(view, &request, usize::MAX, each)?;
+                let request = ScanRequest { keys_only: projection == Projection::Keys, ..all };
+                self.reader.visit_entries(view, &request, usize::MAX, each)?;
             }
         }
         Ok(())
@@ -91,7 +93,7 @@ impl ReadOnlyState<'_> {
 // The evaluator's access to the state. The methods that return `READ_ONLY` serve only writes.
 impl EtcdTxnState for ReadOnlyState<'_> {
     /// Returns the revision that the transaction reads.
-    fn base(&self) -> Revision {
+    fn start_revision(&self) -> Revision {
         self.view.point.revision
     }
 
@@ -109,21 +111,19 @@ impl EtcdTxnState for ReadOnlyState<'_> {
         false
     }
 
-    /// Whether the transaction is a log entry.
-    fn is_entry(&self) -> bool {
+    fn is_log_entry(&self) -> bool {
         false
     }
 
-    /// Passes the visible entries of `keys` to `each`, until that asks to stop. `needs` says which
-    /// parts of them are used.
+    /// Passes the visible entries of `keys` to `each`, until that asks to stop.
     fn visit(
         &mut self,
         keys: &EtcdKeys,
         at: Option<Revision>,
-        needs: Needs,
+        projection: Projection,
         each: &mut dyn FnMut(Entry) -> Visit,
     ) -> OpResult<()> {
-        Ok(self.visit_at(&self.view_at(at), keys, needs, each)?)
+        Ok(self.visit_at(&self.view_at(at), keys, projection, each)?)
     }
 
     fn count(&mut self, start: &Bytes, end: &Bytes, at: Option<Revision>) -> OpResult<u64> {
@@ -134,12 +134,11 @@ impl EtcdTxnState for ReadOnlyState<'_> {
         Err(READ_ONLY.into())
     }
 
-    fn check_lease(&mut self, _id: LeaseId, _held: LeaseId) -> OpResult<()> {
+    fn check_lease(&mut self, _id: LeaseId, _current_lease: LeaseId) -> OpResult<()> {
         Err(READ_ONLY.into())
     }
 
-    /// Would remove an expired version of the key before a put.
-    fn clear(&mut self, _key: &Bytes) -> OpResult<()> {
+    fn remove_if_expired(&mut self, _key: &Bytes) -> OpResult<()> {
         Err(READ_ONLY.into())
     }
 
@@ -148,7 +147,7 @@ impl EtcdTxnState for ReadOnlyState<'_> {
     }
 
     /// Would record that a deletion has emptied an interval, so that later scans can skip it.
-    fn swept(&mut self, _start: &Bytes, _last: &Bytes, _keys: usize) {}
+    fn note_emptied(&mut self, _start: &Bytes, _last: &Bytes, _keys: usize) {}
 
     fn delete_all(&mut self, _start: &Bytes, _to_delete: BulkDeletion) -> OpResult<u64> {
         Err(READ_ONLY.into())

@@ -2,18 +2,18 @@
 //! key, or all changes between two revisions for a watch that catches up.
 //!
 //! The `Reader` reads the applied state of one *range* (shard), which owns a *span* of key hashes.
-//! `At` selects the current or an earlier state, and a `View` is that state, resolved for one read.
-//! A *bulk* deletion changes more than `UNPACKED_EVENTS_MAX` (105,000) keys in one revision, which
-//! no request can do within the default size limits. Watches get its keys *packed* into lists,
-//! instead of one event for each.
+//! `At` selects the current or an earlier state, and a `ReadView` is that state, resolved for one
+//! read. A *bulk* deletion changes more than `UNPACKED_EVENTS_MAX` (105,000) keys in one revision,
+//! which no request can do within the default size limits. Watches get its keys *packed* into
+//! lists, instead of one event for each.
 
 use bytes::Bytes;
 use holdfast_env::defect;
 use holdfast_lsm::{Change, Family};
 use holdfast_model::Revision;
 
-use super::{At, Reader, View};
-use crate::working::decode;
+use super::{At, ReadView, Reader};
+use crate::write_buffer::decode;
 use crate::{
     Entry, Error, Event, EventKind, EventPacker, Previous, RangeConfig, Result, RevisionEvents,
     UNPACKED_EVENTS_MAX,
@@ -54,7 +54,7 @@ impl Reader {
     ) -> Result<Versions> {
         self.read_at(at, |view| {
             // Fails if the key belongs to another range (shard).
-            self.check_span(view, key)?;
+            self.check_owned(view, key)?;
             let compacted = self.compacted();
             // One more than wanted shows whether there are more.
             let found =
@@ -93,7 +93,7 @@ impl Reader {
     fn has_version_before(
         &self,
         newer: Revision,
-        view: &View,
+        view: &ReadView,
         key: &Bytes,
         compacted: Revision,
     ) -> Result<bool> {
@@ -117,7 +117,7 @@ impl Reader {
         bytes_max: usize,
         previous: bool,
     ) -> Result<ChangesPage> {
-        self.in_span(|config| {
+        self.with_stable_span(|config| {
             self.read_changes(config, since, upto, bytes_max, usize::MAX, previous)
         })
     }
@@ -133,7 +133,7 @@ impl Reader {
         upto: Revision,
         bytes_max: usize,
     ) -> Result<ChangesPage> {
-        self.in_span(|config| {
+        self.with_stable_span(|config| {
             self.read_changes(config, since, upto, bytes_max, UNPACKED_EVENTS_MAX, false)
         })
     }
@@ -183,7 +183,7 @@ impl Reader {
         if let Previous::Loaded(previous) = &event.previous {
             return Ok(previous.clone());
         }
-        self.in_span(|config| {
+        self.with_stable_span(|config| {
             if config.owns(&event.entry.key) {
                 self.read_previous(event)
             } else {

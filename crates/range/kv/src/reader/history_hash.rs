@@ -9,7 +9,7 @@ use holdfast_model::Revision;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{At, RESTARTS_MAX, Reader, ScanRequest};
-use crate::working::Visit;
+use crate::write_buffer::Visit;
 use crate::{Entry, Error, Result};
 
 /// The hash of a range at a revision.
@@ -50,7 +50,7 @@ impl Reader {
     fn hash_at(&self, revision: Revision) -> Result<u32> {
         let hash = self.read_at(At::Revision(revision), |view| {
             let mut hash = Xxh3::new();
-            self.walk(view, &ScanRequest::new("", ""), usize::MAX, |entry| {
+            self.visit_entries(view, &ScanRequest::new("", ""), usize::MAX, |entry| {
                 add(&mut hash, &entry);
                 Visit::Continue
             })?;

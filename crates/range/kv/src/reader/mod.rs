@@ -2,8 +2,8 @@
 //!
 //! Every read runs at a *read point*: a revision, a log index, and a *range time*, the replicated
 //! clock by which keys expire. Keys come from the engine. The configuration, users and similar
-//! state come from [`Published`], an immutable copy in memory. The *span* is the interval of key
-//! hashes that the range owns. Its *epoch* increases when a split changes the span.
+//! state come from [`RangeMetadata`], an immutable copy in memory. The *span* is the interval of
+//! key hashes that the range owns. Its *epoch* increases when a split changes the span.
 //!
 //! Owns: the choice of a read point, the entries hidden from a read, pages and their limits.
 //! Must never know: whether the read point is fresh enough for the caller; `replica` decides that.
@@ -52,15 +52,15 @@ use crate::backup_state::BackupState;
 use crate::command::EtcdAlarmKind;
 use crate::deletion_times::DeletionTimes;
 use crate::foreign::is_owned;
-use crate::loose::Loose;
-use crate::progress::at_least_one;
+use crate::progress::with_first_revision;
 use crate::records::{
     APPLIED, AppliedRecord, ExpiryClass, ExpiryEntry, ExpiryFloors, RevisionSample, decode_record,
 };
-use crate::runs::{Run, Runs};
-use crate::tally::{Counted, Precision};
+use crate::runs::{LeaderRuns, Run};
+use crate::split_hazards::SplitHazards;
+use crate::tally::{LiveDataSize, Precision};
 use crate::transactions::Transactions;
-use crate::working::decode;
+use crate::write_buffer::decode;
 use crate::{Alarm as EtcdAlarm, Entry, Error, Lineage, LiveData, RangeConfig, Result};
 
 /// Maximum number of restarts of a read of the current state whose revision was compacted
@@ -71,7 +71,7 @@ const FOREIGN_ENTRIES_MAX: usize = 512;
 
 /// The state that readers get from memory instead of the engine. It is replaced as a whole.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Published {
+pub(crate) struct RangeMetadata {
     /// The log index from which this copy is valid. Readers get it before the engine shows that
     /// index. It is [`NEVER`] while a snapshot is being installed.
     pub since: LogIndex,
@@ -79,7 +79,7 @@ pub(crate) struct Published {
     /// The oldest revision that is still readable.
     pub compacted: Revision,
     /// Samples of the revision at past times, which drive the compaction of history.
-    pub marks: Vec<RevisionSample>,
+    pub revision_samples: Vec<RevisionSample>,
     /// The approximate wall times of past deletions.
     pub deletions: Arc<DeletionTimes>,
     /// The alarms of an etcd keyspace, sorted by kind and member.
@@ -91,10 +91,9 @@ pub(crate) struct Published {
     /// The split that created the range, and its own latest split.
     pub lineage: Lineage,
     /// The latest leaders, each with the index of its first entry.
-    pub runs: Arc<Runs>,
-    /// Counts of the keys whose hash differs from that of their lease, and flags for transactions
-    /// whose keys differ in hash. A split could put these into different ranges.
-    pub loose: Loose,
+    pub runs: Arc<LeaderRuns>,
+    /// The leases and transactions whose keys a split could put into different ranges.
+    pub split_hazards: SplitHazards,
     /// The prepared transactions and commit decisions of two-phase commit.
     pub transactions: Transactions,
 }
@@ -102,7 +101,7 @@ pub(crate) struct Published {
 /// An index that no state reaches.
 const NEVER: LogIndex = LogIndex(u64::MAX);
 
-impl Published {
+impl RangeMetadata {
     /// Returns the placeholder that makes all reads fail while a snapshot replaces the state.
     pub fn withdrawn() -> Self {
         Self { since: NEVER, ..Self::default() }
@@ -117,7 +116,7 @@ impl Published {
 /// State shared by the state machine and its readers.
 #[derive(Default)]
 pub(crate) struct SharedState {
-    pub published: ArcSwap<Published>,
+    pub metadata: ArcSwap<RangeMetadata>,
     /// The prepared transactions, whose locks reads must respect.
     pub parts: parts::PublishedParts,
     /// The times before which the *expiry index* (the list of everything with a TTL, by expiry
@@ -125,7 +124,7 @@ pub(crate) struct SharedState {
     pub floors: ArcSwap<ExpiryFloors>,
     /// The revision since which no key has been removed from the expiry index. The index has no
     /// history, so it is not valid for older revisions.
-    pub indexed_since: AtomicU64,
+    pub expiry_index_valid_from: AtomicU64,
     /// Whether the range rejects clients, as during a restore. Set before the state that suspends
     /// the range is visible, and cleared after the one that resumes it.
     pub is_suspended: AtomicBool,
@@ -136,7 +135,7 @@ pub(crate) struct SharedState {
     pub session_bytes: AtomicU64,
     /// The size of the live data (the newest version of each key), if it is counted. Locked while
     /// it is copied, so that a size is never seen with the span of another moment.
-    pub counted: Mutex<Option<Counted>>,
+    pub counted: Mutex<Option<LiveDataSize>>,
     /// Called with every error that is caused by corruption of this replica.
     callback: OnceLock<DamageCallback>,
 }
@@ -196,16 +195,16 @@ pub struct Reader {
 }
 
 /// The resolved state of one read.
-struct View {
+struct ReadView {
     point: ReadPoint,
     /// Range time by which expired entries are hidden; none hides nothing.
-    hide_ms: Option<u64>,
+    expiry_cutoff_ms: Option<u64>,
     config: RangeConfig,
 }
 
-impl View {
-    fn shows(&self, entry: &Entry) -> bool {
-        self.hide_ms.is_none_or(|clock_ms| !entry.is_expired(clock_ms))
+impl ReadView {
+    fn is_visible(&self, entry: &Entry) -> bool {
+        self.expiry_cutoff_ms.is_none_or(|clock_ms| !entry.is_expired(clock_ms))
     }
 }
 
@@ -235,7 +234,7 @@ impl Reader {
     }
 
     /// Ends a read that has examined `keys` keys so far, if its caller no longer waits.
-    fn check_wanted(&self, keys: usize) -> Result<()> {
+    fn check_cancelled(&self, keys: usize) -> Result<()> {
         match &self.is_wanted {
             Some(is_wanted) if keys.is_multiple_of(CANCEL_CHECK_KEYS) && !is_wanted() => {
                 Err(Error::Canceled)
@@ -254,12 +253,12 @@ impl Reader {
 
     /// Returns the newest read point.
     pub fn point(&self) -> ReadPoint {
-        at_least_one(self.engine.read_point())
+        with_first_revision(self.engine.read_point())
     }
 
     /// Returns the range's configuration; none before the first one.
     pub fn range_config(&self) -> Option<RangeConfig> {
-        self.shared.published.load().config
+        self.shared.metadata.load().config
     }
 
     /// Returns [`RangeConfig::limit_factor`]; 1 before the first configuration.
@@ -270,46 +269,47 @@ impl Reader {
     /// Returns the split that created the range, and its own latest split. They change together
     /// with its configuration.
     pub fn lineage(&self) -> Lineage {
-        self.shared.published.load().lineage
+        self.shared.metadata.load().lineage
     }
 
     /// Returns the latest runs of the applied log, oldest first. Cost: memory only.
     pub fn runs(&self) -> Vec<Run> {
-        self.shared.published.load().runs.runs.clone()
+        self.shared.metadata.load().runs.runs.clone()
     }
 
     /// Returns the number of keys and locks that the next split could separate from their lease;
     /// the split is refused unless it is 0. They are counted only while the range [may
     /// split](RangeConfig::may_split). Cost: memory only.
     pub fn loose_attachments(&self) -> u64 {
-        let published = self.shared.published.load();
-        published.loose.at_risk(published.span())
+        let metadata = self.shared.metadata.load();
+        metadata.split_hazards.at_risk(metadata.span())
     }
 
     /// Whether the next split divides an eighth of the ring in which a transaction has used keys
     /// without a common `{tag}`. Cost: memory only.
     pub fn has_loose_transactions(&self) -> bool {
-        let published = self.shared.published.load();
-        published.loose.has_transactions_at_risk(published.span())
+        let metadata = self.shared.metadata.load();
+        metadata.split_hazards.has_transactions_at_risk(metadata.span())
     }
 
     /// Returns the oldest readable revision; 0 if nothing was compacted.
     pub fn compacted(&self) -> Revision {
-        self.shared.published.load().compacted
+        self.shared.metadata.load().compacted
     }
 
     /// Returns the exact size of the live data; `None` if it is not counted, or not yet
-    /// ([`StateMachine::count_live`](crate::StateMachine::count_live)). Cost: a short lock.
+    /// ([`StateMachine::start_live_count`](crate::StateMachine::start_live_count)). Cost: a short
+    /// lock.
     pub fn live(&self) -> Option<LiveData> {
         self.exact_count().map(|counted| counted.live)
     }
 
-    fn exact_count(&self) -> Option<Counted> {
+    fn exact_count(&self) -> Option<LiveDataSize> {
         self.counted().filter(|counted| counted.precision >= Precision::Total)
     }
 
     /// Returns the count of the live data, even if it is an estimate. Cost: a short lock.
-    pub fn counted(&self) -> Option<Counted> {
+    pub fn counted(&self) -> Option<LiveDataSize> {
         *self.shared.counted.lock()
     }
 
@@ -323,14 +323,14 @@ impl Reader {
 
     /// Returns the raised alarms, by kind and member.
     pub fn alarms(&self) -> Vec<EtcdAlarm> {
-        self.shared.published.load().alarms.clone()
+        self.shared.metadata.load().alarms.clone()
     }
 
     /// Whether an alarm reports that a replica's data differs from the others': nothing may be read
     /// from this range then.
     pub fn is_corrupt(&self) -> bool {
-        let published = self.shared.published.load();
-        published.alarms.last().is_some_and(|worst| worst.kind == EtcdAlarmKind::Corrupt)
+        let metadata = self.shared.metadata.load();
+        metadata.alarms.last().is_some_and(|worst| worst.kind == EtcdAlarmKind::Corrupt)
     }
 
     /// Returns the users of the range's keyspace and their permissions.
@@ -342,9 +342,9 @@ impl Reader {
     /// [`Error::WrongSpan`] before the first configuration, and while a snapshot replaces the
     /// state: the users are unknown then, and nothing is served.
     pub fn auth(&self) -> Result<Arc<AuthStore>> {
-        let published = self.shared.published.load();
-        match published.config {
-            Some(_) => Ok(published.auth.clone()),
+        let metadata = self.shared.metadata.load();
+        match metadata.config {
+            Some(_) => Ok(metadata.auth.clone()),
             None => Err(Error::WrongSpan { epoch: RangeEpoch(0) }),
         }
     }
@@ -369,11 +369,13 @@ impl Reader {
     /// range is suspended. The states on which recent transactions across ranges ran are retained.
     pub fn compactable(&self, now_ms: u64) -> Option<Revision> {
         let point = self.point();
-        let published = self.shared.published.load();
-        let history = published.config.filter(|_| !published.backup.is_suspended)?.history;
-        let allowed = compactable(history, &published.marks, point, published.compacted, now_ms)?;
-        let base = published.transactions.oldest_base(now_ms).unwrap_or(allowed);
-        Some(allowed.min(base)).filter(|revision| *revision > published.compacted.max(Revision(1)))
+        let metadata = self.shared.metadata.load();
+        let history = metadata.config.filter(|_| !metadata.backup.is_suspended)?.history;
+        let allowed =
+            compactable(history, &metadata.revision_samples, point, metadata.compacted, now_ms)?;
+        let retained = metadata.transactions.oldest_retained_revision(now_ms).unwrap_or(allowed);
+        Some(allowed.min(retained))
+            .filter(|revision| *revision > metadata.compacted.max(Revision(1)))
     }
 
     /// Returns the entry of `key`.
@@ -383,7 +385,7 @@ impl Reader {
     /// Others: the replica stops.
     pub fn get(&self, key: &Bytes, at: At) -> Result<Option<Entry>> {
         self.read_at(at, |view| {
-            self.check_span(view, key)?;
+            self.check_owned(view, key)?;
             let record = self.engine.get(Family::Data, key, view.point)?;
             visible_entry(view, key, record)
         })
@@ -395,7 +397,7 @@ impl Reader {
     /// As [`Reader::get`].
     pub fn get_cached(&self, key: &Bytes, at: At) -> Result<Cached<Option<Entry>>> {
         self.read_at(at, |view| {
-            self.check_span(view, key)?;
+            self.check_owned(view, key)?;
             Ok(match self.engine.get_resident(Family::Data, key, view.point, |value| value)? {
                 Cached::Hit(record) => Cached::Hit(visible_entry(view, key, record)?),
                 Cached::NeedsIo => Cached::NeedsIo,
@@ -416,7 +418,7 @@ impl Reader {
     ) -> Result<Option<Vec<Option<Entry>>>> {
         self.read_at(at, |view| {
             for key in keys {
-                self.check_span(view, key)?;
+                self.check_owned(view, key)?;
             }
             let slices: Vec<&[u8]> = keys.iter().map(Bytes::as_ref).collect();
             let records = self.engine.multi_get_within(Family::Data, &slices, view.point, fits)?;
@@ -441,7 +443,7 @@ impl Reader {
         self.read_at(at, |view| {
             let mut found = Vec::with_capacity(keys.len());
             for key in keys {
-                self.check_span(view, key)?;
+                self.check_owned(view, key)?;
                 found.push(match self.engine.get_cached(Family::Data, key, view.point)? {
                     Cached::Hit(Some(record)) if !fits(key.len() + record.value.len()) => {
                         return Ok(None);
@@ -461,7 +463,7 @@ impl Reader {
     pub fn multi_get(&self, keys: &[Bytes], at: At) -> Result<Vec<Option<Entry>>> {
         self.read_at(at, |view| {
             for key in keys {
-                self.check_span(view, key)?;
+                self.check_owned(view, key)?;
             }
             let slices: Vec<&[u8]> = keys.iter().map(Bytes::as_ref).collect();
             let records = self.engine.multi_get(Family::Data, &slices, view.point)?;
@@ -488,7 +490,7 @@ impl Reader {
     /// As [`Reader::lease`].
     pub fn next_due_ms(&self) -> Result<Option<u64>> {
         let floors = **self.shared.floors.load();
-        let mut first = self.shared.published.load().backup.next_due_ms();
+        let mut first = self.shared.metadata.load().backup.next_due_ms();
         if self.is_suspended() {
             return Ok(first);
         }
@@ -511,7 +513,7 @@ impl Reader {
     }
 
     fn first_due_ms(&self, class: ExpiryClass, floors: ExpiryFloors) -> Result<Option<u64>> {
-        let span = self.shared.published.load().span();
+        let span = self.shared.metadata.load().span();
         self.shared.report_damage(first_due_ms(&self.engine, span, class, floors.of(class)))
     }
 
@@ -521,21 +523,21 @@ impl Reader {
     /// reads everything.
     ///
     /// # Errors
-    /// As [`Reader::lease`]; [`Error::Unsettled`] if entries were applied or a snapshot replaced
-    /// the state in the meantime.
+    /// As [`Reader::lease`]; [`Error::ConcurrentChange`] if entries were applied or a snapshot
+    /// replaced the state in the meantime.
     pub fn state_hash(&self) -> Result<u64> {
         let point = self.point();
-        let published = self.shared.published.load_full();
-        let check_cancelled = |keys| self.check_wanted(keys);
-        let hash = crate::hash::state_hash(&self.engine, point, &published, &check_cancelled);
+        let metadata = self.shared.metadata.load_full();
+        let check_cancelled = |keys| self.check_cancelled(keys);
+        let hash = crate::hash::state_hash(&self.engine, point, &metadata, &check_cancelled);
         let hash = self.shared.report_damage(hash)?;
-        self.check_settled(point, &published).map(|()| hash)
+        self.check_still_current(point, &metadata).map(|()| hash)
     }
 
-    /// Fails unless `point` and `published` belong together, and both are still current.
-    fn check_settled(&self, point: ReadPoint, published: &Arc<Published>) -> Result<()> {
-        let now = self.shared.published.load();
-        if published.since > point.index || !Arc::ptr_eq(published, &now) || self.point() != point {
+    /// Fails unless `point` and `metadata` belong together, and both are still current.
+    fn check_still_current(&self, point: ReadPoint, metadata: &Arc<RangeMetadata>) -> Result<()> {
+        let now = self.shared.metadata.load();
+        if metadata.since > point.index || !Arc::ptr_eq(metadata, &now) || self.point() != point {
             return Err(Error::Unsettled);
         }
         Ok(())
@@ -543,10 +545,11 @@ impl Reader {
 
     /// Runs a read at a state. A read of the current state restarts if its revision is compacted
     /// meanwhile.
-    fn read_at<T>(&self, at: At, read: impl Fn(&View) -> Result<T>) -> Result<T> {
+    fn read_at<T>(&self, at: At, read: impl Fn(&ReadView) -> Result<T>) -> Result<T> {
         let mut restarts = 0;
         loop {
-            let result = self.view(at).and_then(|view| self.confirmed(view.config, read(&view)));
+            let result =
+                self.view(at).and_then(|view| self.unless_epoch_changed(view.config, read(&view)));
             match result {
                 Err(Error::Compacted { .. }) if at == At::Current && restarts < RESTARTS_MAX => {
                     restarts += 1;
@@ -556,14 +559,18 @@ impl Reader {
         }
     }
 
-    fn view(&self, at: At) -> Result<View> {
+    fn view(&self, at: At) -> Result<ReadView> {
         // Load the point first: what is published after it can only refuse more.
         let newest = self.point();
-        let published = self.shared.published.load();
-        let config = self.planned(published.config)?;
-        let (point, hide_ms) = match at {
+        let metadata = self.shared.metadata.load();
+        let config = self.config_at_planned_epoch(metadata.config)?;
+        let (point, expiry_cutoff_ms) = match at {
             At::Current => {
-                return Ok(View { point: newest, hide_ms: Some(newest.clock_ms), config });
+                return Ok(ReadView {
+                    point: newest,
+                    expiry_cutoff_ms: Some(newest.clock_ms),
+                    config,
+                });
             }
             At::Point(point) => (point, Some(point.clock_ms)),
             At::Revision(revision) => (newest.at_revision(revision), None),
@@ -571,13 +578,13 @@ impl Reader {
         if point.revision > newest.revision || point.clock_ms > newest.clock_ms {
             return Err(Error::Future { newest: newest.revision });
         }
-        if point.revision < published.compacted {
-            return Err(Error::Compacted { oldest: published.compacted });
+        if point.revision < metadata.compacted {
+            return Err(Error::Compacted { oldest: metadata.compacted });
         }
-        Ok(View { point: ReadPoint { index: newest.index, ..point }, hide_ms, config })
+        Ok(ReadView { point: ReadPoint { index: newest.index, ..point }, expiry_cutoff_ms, config })
     }
 
-    fn check_span(&self, view: &View, key: &[u8]) -> Result<()> {
+    fn check_owned(&self, view: &ReadView, key: &[u8]) -> Result<()> {
         if view.config.owns(key) {
             Ok(())
         } else {
@@ -586,13 +593,13 @@ impl Reader {
     }
 
     /// Runs a read of the newest state, within the span that the range has throughout.
-    fn in_span<T>(&self, read: impl FnOnce(RangeConfig) -> Result<T>) -> Result<T> {
-        let config = self.planned(self.range_config())?;
-        self.shared.report_damage(self.confirmed(config, read(config)))
+    fn with_stable_span<T>(&self, read: impl FnOnce(RangeConfig) -> Result<T>) -> Result<T> {
+        let config = self.config_at_planned_epoch(self.range_config())?;
+        self.shared.report_damage(self.unless_epoch_changed(config, read(config)))
     }
 
     /// Returns the configuration, if there is one and this view may read at its epoch.
-    fn planned(&self, config: Option<RangeConfig>) -> Result<RangeConfig> {
+    fn config_at_planned_epoch(&self, config: Option<RangeConfig>) -> Result<RangeConfig> {
         let is_planned = |epoch| self.planned_epoch.is_none_or(|planned| planned == epoch);
         match config {
             Some(config) if is_planned(config.epoch) => Ok(config),
@@ -604,16 +611,16 @@ impl Reader {
     /// before the engine may drop anything outside it, and withdrawn before a snapshot arrives.
     fn confirmed<T>(&self, config: RangeConfig, read: Result<T>) -> Result<T> {
         let found = read?;
-        let published = self.shared.published.load();
-        let epoch = published.config.as_ref().map_or(RangeEpoch(0), |now| now.epoch);
+        let metadata = self.shared.metadata.load();
+        let epoch = metadata.config.as_ref().map_or(RangeEpoch(0), |now| now.epoch);
         if epoch == config.epoch { Ok(found) } else { Err(Error::WrongSpan { epoch }) }
     }
 }
 
-fn visible_entry(view: &View, key: &Bytes, record: Option<Record>) -> Result<Option<Entry>> {
+fn visible_entry(view: &ReadView, key: &Bytes, record: Option<Record>) -> Result<Option<Entry>> {
     let Some(record) = record else { return Ok(None) };
     let entry = decode(key.clone(), record)?;
-    Ok(Some(entry).filter(|entry| view.shows(entry)))
+    Ok(Some(entry).filter(|entry| view.is_visible(entry)))
 }
 
 /// Returns a read point after all others: internal families keep only the latest record.

@@ -11,8 +11,8 @@ use holdfast_lsm::{Family, ReadPoint};
 use holdfast_model::Revision;
 use holdfast_model::limits::{SCAN_PAGE_BYTES_MAX, SCAN_PAGE_KEYS_MAX};
 
-use super::{At, Reader, View};
-use crate::working::{Visit, decode, interval};
+use super::{At, ReadView, Reader};
+use crate::write_buffer::{Visit, decode, interval};
 use crate::{Entry, Result};
 
 /// Maximum number of keys that one page examines, including hidden ones and those outside the span.
@@ -90,7 +90,7 @@ impl Reader {
             let point = view.point;
             let mut page = Page { entries, resume: None, next_is_long: false, point };
             let mut bytes = 0;
-            let resume = self.walk(view, request, PAGE_EXAMINED_MAX, |entry| {
+            let resume = self.visit_entries(view, request, PAGE_EXAMINED_MAX, |entry| {
                 // The size of the key and the value, plus a fixed overhead.
                 let weight = entry.weight();
                 let full = page.entries.len() == limit || bytes + weight > bytes_max;
@@ -110,9 +110,9 @@ impl Reader {
 
     /// Visits visible entries until `take` returns [`Visit::Stop`]. If `examined_max` keys were
     /// examined before that, returns the position to continue from.
-    pub(super) fn walk(
+    pub(super) fn visit_entries(
         &self,
-        view: &View,
+        view: &ReadView,
         request: &ScanRequest,
         examined_max: usize,
         mut take: impl FnMut(Entry) -> Visit,
@@ -132,12 +132,12 @@ impl Reader {
         let mut examined = 0;
         let mut examine = |entry: Entry| -> Result<ControlFlow<Option<Bytes>>> {
             examined += 1;
-            self.check_wanted(examined)?;
+            self.check_cancelled(examined)?;
             // The first clone of a key allocates, so only the last one is cloned.
             let resume = (examined >= examined_max)
                 .then(|| if request.reverse { entry.key.clone() } else { successor(&entry.key) });
-            // `shows` is false for an expired entry.
-            if view.shows(&entry) && view.config.owns(&entry.key) && take(entry) == Visit::Stop {
+            if view.is_visible(&entry) && view.config.owns(&entry.key) && take(entry) == Visit::Stop
+            {
                 return Ok(ControlFlow::Break(None));
             }
             Ok(if resume.is_some() {

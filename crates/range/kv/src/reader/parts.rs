@@ -32,7 +32,7 @@ pub(crate) struct PublishedParts {
 
 impl PublishedParts {
     /// Replaces the parts. Only the state machine calls it.
-    pub fn show(&self, parts: Option<Arc<Parts>>) {
+    pub fn publish(&self, parts: Option<Arc<Parts>>) {
         let may_have_parts = parts.as_ref().is_none_or(|parts| !parts.is_empty());
         self.parts.store(parts);
         let even = (self.version.load(Ordering::SeqCst) | 1) + 1;
@@ -81,7 +81,7 @@ impl Reader {
 
     /// Returns the stored decisions, by the ID of their attempt (one run of the commit protocol).
     pub fn decisions(&self) -> Arc<BTreeMap<u64, Arc<Decision>>> {
-        self.shared.published.load().transactions.decisions.clone()
+        self.shared.metadata.load().transactions.decisions.clone()
     }
 
     /// Whether the parts and decisions in memory equal the stored ones. Only tests use it.
@@ -89,12 +89,11 @@ impl Reader {
     /// # Errors
     /// As [`Reader::state_hash`].
     pub fn claims_match_stored_parts(&self) -> Result<bool> {
-        // `published` is the rest of the state that readers get from memory.
-        let (point, published) = (self.point(), self.shared.published.load_full());
+        let (point, metadata) = (self.point(), self.shared.metadata.load_full());
         let (stored, shown) = (Transactions::load(&self.engine, point)?, self.parts());
         // Fails if apply has advanced meanwhile, which would make the comparison meaningless.
-        self.check_settled(point, &published)?;
-        let Transactions { parts, decisions, .. } = &published.transactions;
+        self.check_still_current(point, &metadata)?;
+        let Transactions { parts, decisions, .. } = &metadata.transactions;
         Ok(stored.parts == *parts && stored.parts == shown && stored.decisions == *decisions)
     }
 }

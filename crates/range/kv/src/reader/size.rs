@@ -8,8 +8,8 @@ use holdfast_lsm::Family;
 use super::pages::successor;
 use super::{At, Reader};
 use crate::live::read_bytes;
-use crate::working::interval;
-use crate::{Counted, LiveData, Result};
+use crate::write_buffer::interval;
+use crate::{LiveData, LiveDataSize, Result};
 
 /// Number of bytes read for one page.
 const PAGE_BYTES_MAX: usize = 4 << 20;
@@ -41,7 +41,7 @@ impl Reader {
             // span (its interval of key hashes) since it was counted.
             let counted = self.exact_count().filter(|counted| counted.span == view.config.span);
             if start.is_empty()
-                && let Some(Counted { live, .. }) = counted
+                && let Some(LiveDataSize { live, .. }) = counted
             {
                 return Ok(SizePage { live, stored_bytes, resume: None });
             }

@@ -6,7 +6,7 @@
 //! [`Reader::is_unchanged`] in each range. If nothing has changed, all values were current at one
 //! moment between the rounds.
 //!
-//! `At` selects a read point, and a `View` is the state of the range there. A key with a TTL is
+//! `At` selects a read point, and a `ReadView` is the state of the range there. A key with a TTL is
 //! hidden once the clock passes its expiry, and is removed later. The *expiry index* lists these
 //! keys by time.
 
@@ -18,8 +18,8 @@ use holdfast_env::defect;
 use holdfast_lsm::{Family, ReadPoint};
 use holdfast_model::Revision;
 
-use super::{At, Reader, View, newest};
-use crate::records::{ExpiryClass, ExpiryEntry, Subject};
+use super::{At, ReadView, Reader, newest};
+use crate::records::{ExpiryClass, ExpiryEntry, ExpirySubject};
 use crate::{Error, Result};
 
 /// Maximum number of bytes of changes that are examined, and likewise of the expiry index.
@@ -65,9 +65,10 @@ impl Reader {
                     return Ok(false);
                 }
                 // The expiry index has no history, so it lacks a key whose expiry was applied just
-                // now. Search the changes for it, up to `indexed_since`, the revision of the last
-                // removal from the index.
-                upto = upto.max(Revision(self.shared.indexed_since.load(Ordering::SeqCst)));
+                // now. Search the changes for it, up to the revision of the last removal from the
+                // index.
+                upto =
+                    upto.max(Revision(self.shared.expiry_index_valid_from.load(Ordering::SeqCst)));
             }
             Ok(!self.may_have_versions(keys, since, upto)?)
         });
@@ -78,7 +79,7 @@ impl Reader {
     }
 
     /// Whether `view` may hide one of `keys` that was visible at `since`, and is not removed yet.
-    fn may_have_expired(&self, keys: &KeySet, since: ReadPoint, view: &View) -> Result<bool> {
+    fn may_have_expired(&self, keys: &KeySet, since: ReadPoint, view: &ReadView) -> Result<bool> {
         let after = |point: ReadPoint| point.clock_ms.saturating_add(1);
         let (first, end) = ExpiryClass::Keys.interval(after(since), after(view.point));
         let bounds = (Bound::Included(first), Bound::Excluded(end));
@@ -88,7 +89,7 @@ impl Reader {
         for found in index.while_wanted(self.is_wanted.clone()) {
             let (due, _) = found?;
             bytes += due.len();
-            let Subject::Key(key) = ExpiryEntry::from_key(&due)?.subject else { continue };
+            let ExpirySubject::Key(key) = ExpiryEntry::from_key(&due)?.subject else { continue };
             if bytes > EXAMINED_BYTES_MAX || (keys.contains(&key) && view.config.owns(&key)) {
                 return Ok(true);
             }

@@ -2,24 +2,24 @@
 //!
 //! Everything for which etcd has an error of its own is checked later, by apply.
 //!
-//! `at_most` and `at_least` check a named quantity against its limit, and `rule` fails with the
-//! given message. An `AuthSet` has all users and roles of a keyspace, for an import.
+//! `at_most` and `at_least` check a named quantity against its limit, and `violation` fails with
+//! the given message. An `AuthSet` has all users and roles of a keyspace, for an import.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use holdfast_model::limits::NAME_BYTES_MAX;
 
-use super::{Checked, Limits, at_least, at_most, rule};
+use super::{Limits, ValidationResult, at_least, at_most, violation};
 use crate::auth::{AUTH_HASH_BYTES_MAX, AUTH_ROLE_PERMISSIONS_MAX, AUTH_ROLES_MAX, AUTH_USERS_MAX};
 use crate::command::{
     AUTH_TOKEN_KEY_BYTES, AuthPermission, AuthSet, AuthVerb, EtcdAuth, EtcdAuthChange,
 };
 
 impl Limits {
-    pub(super) fn etcd_auth(&self, auth: &EtcdAuth) -> Checked {
+    pub(super) fn etcd_auth(&self, auth: &EtcdAuth) -> ValidationResult {
         match &auth.change {
-            None => rule("auth operation is missing"),
+            None => violation("auth operation is missing"),
             Some(EtcdAuthChange::Enable(enable)) => {
                 let given = enable.token_key.len();
                 at_least("token key size in bytes", AUTH_TOKEN_KEY_BYTES, given)?;
@@ -61,7 +61,7 @@ impl Limits {
         }
     }
 
-    pub(super) fn auth_set(&self, set: &AuthSet) -> Checked {
+    pub(super) fn auth_set(&self, set: &AuthSet) -> ValidationResult {
         at_most("number of users", AUTH_USERS_MAX, set.users.len())?;
         at_most("number of roles", AUTH_ROLES_MAX, set.roles.len())?;
         distinct(set.users.iter().map(|user| &user.name))?;
@@ -77,39 +77,39 @@ impl Limits {
         })
     }
 
-    fn permission(&self, permission: &AuthPermission) -> Checked {
+    fn permission(&self, permission: &AuthPermission) -> ValidationResult {
         if AuthVerb::try_from(permission.verb).is_err() {
-            return rule("permission type must be read, write or both");
+            return violation("permission type must be read, write or both");
         }
         self.permitted_keys(&permission.key, &permission.range_end)
     }
 
-    fn permitted_keys(&self, key: &Bytes, range_end: &Bytes) -> Checked {
+    fn permitted_keys(&self, key: &Bytes, range_end: &Bytes) -> ValidationResult {
         at_most("key size in bytes", self.key_bytes_max, key.len())?;
         at_most("key size in bytes", self.key_bytes_max, range_end.len())
     }
 }
 
-fn name(name: &str) -> Checked {
+fn name(name: &str) -> ValidationResult {
     at_most("user or role name size in bytes", NAME_BYTES_MAX, name.len())
 }
 
-fn stored_name(stored: &str) -> Checked {
-    if stored.is_empty() { rule("user or role name must not be empty") } else { name(stored) }
+fn stored_name(stored: &str) -> ValidationResult {
+    if stored.is_empty() { violation("user or role name must not be empty") } else { name(stored) }
 }
 
 /// Checks the names of all users, or of all roles.
-fn distinct<'a>(mut names: impl Iterator<Item = &'a String>) -> Checked {
+fn distinct<'a>(mut names: impl Iterator<Item = &'a String>) -> ValidationResult {
     let mut seen = BTreeSet::new();
     names.try_for_each(|name| {
         if seen.insert(name) {
             stored_name(name)
         } else {
-            rule("two users or two roles to import have the same name")
+            violation("two users or two roles to import have the same name")
         }
     })
 }
 
-fn hash(hash: &Bytes) -> Checked {
+fn hash(hash: &Bytes) -> ValidationResult {
     at_most("password hash size in bytes", AUTH_HASH_BYTES_MAX, hash.len())
 }

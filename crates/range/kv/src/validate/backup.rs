@@ -10,7 +10,7 @@
 use holdfast_model::limits::NAME_BYTES_MAX;
 use holdfast_model::millis;
 
-use super::{Checked, Limits, at_least, at_most, lease, rule, too_large, too_small};
+use super::{Limits, ValidationResult, at_least, at_most, lease, too_large, too_small, violation};
 use crate::command::{
     AUTH_TOKEN_KEY_BYTES, IMPORT_CURSOR_BYTES_MAX, IMPORT_RECORDS_MAX, Import, KeyVersion,
     MARK_HOLDER_BYTES_MAX, MARK_KEEP_MS_MAX, Mark, REVISION_MAX, SavedLease,
@@ -18,11 +18,11 @@ use crate::command::{
 
 impl Limits {
     /// Checks everything about an import that does not depend on the state of the range.
-    pub(crate) fn import(&self, import: &Import) -> Checked {
+    pub(crate) fn import(&self, import: &Import) -> ValidationResult {
         at_most("number of records to import", IMPORT_RECORDS_MAX, import.records())?;
         at_most("import cursor size in bytes", IMPORT_CURSOR_BYTES_MAX, import.cursor.len())?;
         if import.cursor <= import.after {
-            return rule("the cursor of an import must sort after the previous cursor");
+            return violation("the cursor of an import must sort after the previous cursor");
         }
         bounded("revision", import.revision)?;
         bounded("compact revision", import.compact_revision)?;
@@ -30,7 +30,7 @@ impl Limits {
             bounded("auth revision", set.revision)?;
             self.auth_set(set)?;
             if !import.auth.is_empty() {
-                return rule("an import cannot both add auth records and replace all users");
+                return violation("an import cannot both add auth records and replace all users");
             }
         }
         if import.has_users() {
@@ -42,13 +42,13 @@ impl Limits {
     }
 
     /// The shortest TTL does not apply: the lease may be from a cluster with other settings.
-    fn saved_lease(&self, saved: &SavedLease) -> Checked {
+    fn saved_lease(&self, saved: &SavedLease) -> ValidationResult {
         lease(saved.id)?;
         at_most("lease owner size in bytes", NAME_BYTES_MAX, saved.owner.len())?;
         within("lease TTL in milliseconds", millis(self.lease_ttl_max), saved.ttl_ms)
     }
 
-    fn key_version(&self, version: &KeyVersion) -> Checked {
+    fn key_version(&self, version: &KeyVersion) -> ValidationResult {
         self.key(&version.key)?;
         self.value(&version.value)?;
         within("revision", REVISION_MAX, version.revision)?;
@@ -57,13 +57,13 @@ impl Limits {
         }
         let fields = [version.create_revision, version.lease_id, version.expires_at_ms];
         if fields != [0; 3] || !version.value.is_empty() {
-            return rule("a deletion (version 0) must have only a key and a revision");
+            return violation("a deletion (version 0) must have only a key and a revision");
         }
         Ok(())
     }
 }
 
-pub(super) fn mark(mark: &Mark) -> Checked {
+pub(super) fn mark(mark: &Mark) -> ValidationResult {
     at_most("mark holder size in bytes", MARK_HOLDER_BYTES_MAX, mark.holder.len())?;
     if mark.keep_ms > MARK_KEEP_MS_MAX {
         return too_large("time to keep a mark in milliseconds", MARK_KEEP_MS_MAX, mark.keep_ms);
@@ -71,17 +71,17 @@ pub(super) fn mark(mark: &Mark) -> Checked {
     Ok(())
 }
 
-pub(super) fn floor(floor: u64) -> Checked {
+pub(super) fn floor(floor: u64) -> ValidationResult {
     bounded("revision floor", floor)
 }
 
 /// Checks a revision for which 0 is allowed.
-fn bounded(what: &'static str, revision: u64) -> Checked {
+fn bounded(what: &'static str, revision: u64) -> ValidationResult {
     if revision > REVISION_MAX { too_large(what, REVISION_MAX, revision) } else { Ok(()) }
 }
 
 /// Checks a number from 1 to `limit`.
-fn within(what: &'static str, limit: u64, given: u64) -> Checked {
+fn within(what: &'static str, limit: u64, given: u64) -> ValidationResult {
     match given {
         0 => too_small(what, 1, given),
         given if given > limit => too_large(what, limit, given),

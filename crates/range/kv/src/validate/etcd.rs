@@ -3,21 +3,21 @@
 //!
 //! `Limits` has the configured maximum sizes and counts. Its `key` checks a key that is written,
 //! and `existing_key` one that is read or deleted, which may predate a lowered limit. `bound`
-//! checks an end of an interval. `rule` returns an error with a fixed message.
+//! checks an end of an interval. `violation` returns an error with a fixed message.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::{Checked, Invalid, Limits, at_most, not_empty, rule};
+use super::{Invalid, Limits, ValidationResult, at_most, not_empty, violation};
 use crate::command::{
     Comparison, ETCD_DEPTH_MAX, EtcdCompare, EtcdOperation, EtcdOrder, EtcdPut, EtcdRange,
     EtcdSort, EtcdStep, EtcdTarget, EtcdTxn,
 };
 
 impl Limits {
-    pub(super) fn etcd(&self, txn: &EtcdTxn) -> Checked {
-        self.etcd_part(txn, 1, self.transaction_operations_max)?;
+    pub(super) fn etcd(&self, txn: &EtcdTxn) -> ValidationResult {
+        self.etcd_at_depth(txn, 1, self.transaction_operations_max)?;
         Writes::of(&txn.success)?;
         Writes::of(&txn.failure)?;
         Ok(())
@@ -25,7 +25,7 @@ impl Limits {
 
     /// Checks one transaction. Its longest list counts as its number of operations; each nested
     /// transaction may use the budget that remains.
-    fn etcd_part(&self, txn: &EtcdTxn, depth: usize, budget: usize) -> Checked {
+    fn etcd_at_depth(&self, txn: &EtcdTxn, depth: usize, budget: usize) -> ValidationResult {
         at_most("transaction nesting depth", ETCD_DEPTH_MAX, depth)?;
         let operations = txn.compares.len().max(txn.success.len()).max(txn.failure.len());
         at_most("number of operations in the transaction", budget, operations)?;
@@ -38,55 +38,55 @@ impl Limits {
         Ok(())
     }
 
-    fn etcd_compare(&self, compare: &EtcdCompare) -> Checked {
+    fn etcd_compare(&self, compare: &EtcdCompare) -> ValidationResult {
         self.etcd_keys(&compare.key, &compare.range_end)?;
         if let Some(EtcdTarget::Value(value)) = &compare.target {
             self.value(value)?;
         }
         match (&compare.target, Comparison::try_from(compare.comparison)) {
-            (None, _) => rule("compare has no target"),
-            (_, Err(_)) => rule("compare operator is unknown"),
+            (None, _) => violation("compare has no target"),
+            (_, Err(_)) => violation("compare operator is unknown"),
             _ => Ok(()),
         }
     }
 
-    fn etcd_step(&self, step: &EtcdStep, depth: usize, budget: usize) -> Checked {
+    fn etcd_step(&self, step: &EtcdStep, depth: usize, budget: usize) -> ValidationResult {
         match &step.operation {
-            None => rule("transaction step has no operation"),
+            None => violation("transaction step has no operation"),
             Some(EtcdOperation::Range(range)) => self.etcd_range(range),
             Some(EtcdOperation::Put(put)) => self.etcd_put(put),
             Some(EtcdOperation::DeleteRange(d)) => self.etcd_keys(&d.key, &d.range_end),
-            Some(EtcdOperation::Txn(txn)) => self.etcd_part(txn, depth + 1, budget),
+            Some(EtcdOperation::Txn(txn)) => self.etcd_at_depth(txn, depth + 1, budget),
         }
     }
 
-    fn etcd_range(&self, range: &EtcdRange) -> Checked {
+    fn etcd_range(&self, range: &EtcdRange) -> ValidationResult {
         self.etcd_keys(&range.key, &range.range_end)?;
         if EtcdOrder::try_from(range.order).is_err() || EtcdSort::try_from(range.sort).is_err() {
-            return rule("sort order or sort target is unknown");
+            return violation("sort order or sort target is unknown");
         }
         let by_key = range.comes_sorted() && range.sort == i32::from(EtcdSort::Key);
         let is_plain = by_key && !range.is_filtered() && !range.count_only;
         // `part_bytes` requests one page of the result.
         if range.part_bytes > 0 && !is_plain {
-            return rule("a partial range read cannot be sorted, filtered or counted");
+            return violation("a partial range read cannot be sorted, filtered or counted");
         }
         Ok(())
     }
 
-    fn etcd_put(&self, put: &EtcdPut) -> Checked {
+    fn etcd_put(&self, put: &EtcdPut) -> ValidationResult {
         self.key(&put.key)?;
         self.value(&put.value)?;
         if put.ignore_value && !put.value.is_empty() {
-            return rule("a put with ignore_value must not have a value");
+            return violation("a put with ignore_value must not have a value");
         }
         if put.ignore_lease && put.lease != 0 {
-            return rule("a put with ignore_lease must not have a lease");
+            return violation("a put with ignore_lease must not have a lease");
         }
         Ok(())
     }
 
-    fn etcd_keys(&self, key: &Bytes, range_end: &Bytes) -> Checked {
+    fn etcd_keys(&self, key: &Bytes, range_end: &Bytes) -> ValidationResult {
         if range_end.is_empty() {
             return self.existing_key(key);
         }

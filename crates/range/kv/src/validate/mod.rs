@@ -96,7 +96,7 @@ pub enum Invalid {
     Rule(&'static str),
 }
 
-type Checked = Result<(), Invalid>;
+type ValidationResult = Result<(), Invalid>;
 
 /// Checks a command against `limits` and the rules of its operations.
 ///
@@ -124,16 +124,18 @@ pub fn validate(command: &Command, limits: &Limits) -> Result<(), Invalid> {
     for item in &command.items {
         match &item.operation {
             Some(Operation::Split(_)) if command.items.len() > 1 || command.session.is_some() => {
-                return rule("a split must be the only operation of a request without a session");
+                return violation(
+                    "a split must be the only operation of a request without a session",
+                );
             }
             Some(operation) => limits.operation(operation)?,
-            None => return rule("an operation is missing"),
+            None => return violation("an operation is missing"),
         }
     }
     Ok(())
 }
 
-fn session_tag(command: &Command, tag: &SessionTag) -> Checked {
+fn session_tag(command: &Command, tag: &SessionTag) -> ValidationResult {
     client(&tag.client)?;
     let mut last = None;
     for item in &command.items {
@@ -153,14 +155,14 @@ fn session_tag(command: &Command, tag: &SessionTag) -> Checked {
             Operation::SessionOpen(_) | Operation::SessionKeepAlive(_) | Operation::SessionClose(_),
         ) = &item.operation
         {
-            return rule("a session operation cannot itself run in a session");
+            return violation("a session operation cannot itself run in a session");
         }
     }
     Ok(())
 }
 
 impl Limits {
-    fn operation(&self, operation: &Operation) -> Checked {
+    fn operation(&self, operation: &Operation) -> ValidationResult {
         match operation {
             Operation::Put(put) => {
                 self.put(put)?;
@@ -215,20 +217,20 @@ impl Limits {
     }
 
     /// Checks a key that is stored.
-    fn key(&self, key: &Bytes) -> Checked {
+    fn key(&self, key: &Bytes) -> ValidationResult {
         not_empty(key)?;
         at_most("key size in bytes", self.key_bytes_max, key.len())
     }
 
     /// Checks a key that is read or removed.
-    fn existing_key(&self, key: &Bytes) -> Checked {
+    fn existing_key(&self, key: &Bytes) -> ValidationResult {
         not_empty(key)?;
         at_most("key size in bytes", self.existing_key_bytes_max(), key.len())
     }
 
     /// A bound of an interval may be the first key after the longest possible one: a caller that
     /// reads in parts continues from there.
-    fn bound(&self, key: &Bytes) -> Checked {
+    fn bound(&self, key: &Bytes) -> ValidationResult {
         at_most("start or end key size in bytes", self.existing_key_bytes_max() + 1, key.len())
     }
 
@@ -237,11 +239,11 @@ impl Limits {
         self.key_bytes_max.max(limits::KEY_BYTES_MAX)
     }
 
-    fn value(&self, value: &Bytes) -> Checked {
+    fn value(&self, value: &Bytes) -> ValidationResult {
         at_most("value size in bytes", self.value_bytes_max, value.len())
     }
 
-    fn ttl(&self, ttl_ms: u64, max: Duration) -> Checked {
+    fn ttl(&self, ttl_ms: u64, max: Duration) -> ValidationResult {
         let min = millis(self.ttl_min);
         let max = millis(max);
         if ttl_ms < min {
@@ -253,69 +255,69 @@ impl Limits {
         Ok(())
     }
 
-    fn optional_ttl(&self, ttl_ms: u64) -> Checked {
+    fn optional_ttl(&self, ttl_ms: u64) -> ValidationResult {
         if ttl_ms == 0 { Ok(()) } else { self.ttl(ttl_ms, self.ttl_max) }
     }
 
-    fn put(&self, put: &Put) -> Checked {
+    fn put(&self, put: &Put) -> ValidationResult {
         self.key(&put.key)?;
         self.value(&put.value)?;
         self.optional_ttl(put.ttl_ms)?;
         if put.ttl_ms != 0 && put.lease != 0 {
-            return rule("a key cannot have both a TTL and a lease");
+            return violation("a key cannot have both a TTL and a lease");
         }
         if put.keeps_expiry && (put.ttl_ms, put.lease) != (0, 0) {
-            return rule("a put that keeps the expiry cannot also set a TTL or a lease");
+            return violation("a put that keeps the expiry cannot also set a TTL or a lease");
         }
         Ok(())
     }
 
-    fn increment(&self, increment: &Increment) -> Checked {
+    fn increment(&self, increment: &Increment) -> ValidationResult {
         self.key(&increment.key)?;
         self.optional_ttl(increment.ttl_ms)
     }
 
-    fn condition(&self, condition: Option<&Condition>) -> Checked {
+    fn condition(&self, condition: Option<&Condition>) -> ValidationResult {
         match condition {
             Some(Condition::IfValue(value)) => self.value(value),
             Some(Condition::IfAbsent(()) | Condition::IfRevision(_)) | None => Ok(()),
         }
     }
 
-    fn interval(&self, start: &Bytes, end: &Bytes) -> Checked {
+    fn interval(&self, start: &Bytes, end: &Bytes) -> ValidationResult {
         self.bound(start)?;
         self.bound(end)?;
         if !end.is_empty() && end <= start {
-            return rule("the end key must be greater than the start key");
+            return violation("the end key must be greater than the start key");
         }
         Ok(())
     }
 
-    fn lock_acquire(&self, acquire: &LockAcquire) -> Checked {
+    fn lock_acquire(&self, acquire: &LockAcquire) -> ValidationResult {
         lock(&acquire.name, &acquire.owner, 1)?;
         at_most("lock value size in bytes", LOCK_VALUE_BYTES_MAX, acquire.value.len())?;
         match (acquire.ttl_ms, acquire.lease) {
-            (0, 0) => rule("a lock needs either a TTL or a lease"),
+            (0, 0) => violation("a lock needs either a TTL or a lease"),
             (0, _) => Ok(()),
             (ttl_ms, 0) => self.ttl(ttl_ms, self.ttl_max),
-            _ => rule("a lock cannot have both a TTL and a lease"),
+            _ => violation("a lock cannot have both a TTL and a lease"),
         }
     }
 
-    fn share(&self, share: &Share) -> Checked {
+    fn share(&self, share: &Share) -> ValidationResult {
         share_shape(share).map_err(Invalid::Rule)?;
         self.txn(&share.txn)
     }
 
-    fn txn(&self, txn: &Txn) -> Checked {
+    fn txn(&self, txn: &Txn) -> ValidationResult {
         let mut operations = 0;
-        self.txn_part(txn, 1, &mut operations)?;
+        self.txn_at_depth(txn, 1, &mut operations)?;
         writes_of(&txn.success)?;
         writes_of(&txn.failure)?;
         Ok(())
     }
 
-    fn txn_part(&self, txn: &Txn, depth: usize, operations: &mut usize) -> Checked {
+    fn txn_at_depth(&self, txn: &Txn, depth: usize, operations: &mut usize) -> ValidationResult {
         at_most("transaction nesting depth", TXN_DEPTH_MAX, depth)?;
         let compares = txn.compares.len() - usize::from(txn.guard().is_some());
         *operations += compares + txn.success.len() + txn.failure.len();
@@ -326,17 +328,17 @@ impl Limits {
         )?;
         for (index, compare) in txn.compares.iter().enumerate() {
             if compare.grant().is_some() && (index > 0 || depth > 1 || !compare.end.is_empty()) {
-                return rule("a transaction can have only one guard, as its first compare");
+                return violation("a transaction can have only one guard, as its first compare");
             }
             self.existing_key(&compare.key)?;
             if !compare.end.is_empty() {
                 self.interval(&compare.key, &compare.end)?;
             }
             match (&compare.target, Comparison::try_from(compare.comparison)) {
-                (None, _) => return rule("compare has no target"),
-                (_, Err(_)) => return rule("compare operator is unknown"),
+                (None, _) => return violation("compare has no target"),
+                (_, Err(_)) => return violation("compare operator is unknown"),
                 (Some(CompareTarget::Exists(_)), Ok(Comparison::Greater | Comparison::Less)) => {
-                    return rule("existence can only be compared with equal or not equal");
+                    return violation("existence can only be compared with equal or not equal");
                 }
                 _ => {}
             }
@@ -347,19 +349,19 @@ impl Limits {
         Ok(())
     }
 
-    fn step(&self, step: &TxnStep, depth: usize, operations: &mut usize) -> Checked {
+    fn step(&self, step: &TxnStep, depth: usize, operations: &mut usize) -> ValidationResult {
         const CONDITION: &str = "a transaction step cannot have a condition; use a compare instead";
         match &step.operation {
-            None => rule("an operation is missing"),
+            None => violation("an operation is missing"),
             Some(TxnOperation::Get(get)) => self.existing_key(&get.key),
             Some(TxnOperation::Range(range)) => self.interval(&range.start, &range.end),
-            Some(TxnOperation::Put(put)) if put.condition.is_some() => rule(CONDITION),
+            Some(TxnOperation::Put(put)) if put.condition.is_some() => violation(CONDITION),
             Some(TxnOperation::Put(put)) => self.put(put),
-            Some(TxnOperation::Delete(d)) if d.condition.is_some() => rule(CONDITION),
+            Some(TxnOperation::Delete(d)) if d.condition.is_some() => violation(CONDITION),
             Some(TxnOperation::Delete(delete)) => self.existing_key(&delete.key),
             Some(TxnOperation::DeleteRange(delete)) => self.interval(&delete.start, &delete.end),
             Some(TxnOperation::Increment(increment)) => self.increment(increment),
-            Some(TxnOperation::Txn(txn)) => self.txn_part(txn, depth + 1, operations),
+            Some(TxnOperation::Txn(txn)) => self.txn_at_depth(txn, depth + 1, operations),
         }
     }
 }
@@ -429,42 +431,42 @@ fn writes_of(steps: &[TxnStep]) -> Result<Vec<Write<'_>>, Invalid> {
     Ok(writes)
 }
 
-fn client(bytes: &Bytes) -> Checked {
+fn client(bytes: &Bytes) -> ValidationResult {
     at_least("client id size in bytes", 16, bytes.len())?;
     at_most("client id size in bytes", 16, bytes.len())
 }
 
-fn not_empty(key: &Bytes) -> Checked {
-    if key.is_empty() { rule("key must not be empty") } else { Ok(()) }
+fn not_empty(key: &Bytes) -> ValidationResult {
+    if key.is_empty() { violation("key must not be empty") } else { Ok(()) }
 }
 
-fn lease(id: u64) -> Checked {
-    if id == 0 { rule("lease id must not be 0") } else { Ok(()) }
+fn lease(id: u64) -> ValidationResult {
+    if id == 0 { violation("lease id must not be 0") } else { Ok(()) }
 }
 
-fn lock(name: &Bytes, owner: &Bytes, owner_bytes_min: usize) -> Checked {
+fn lock(name: &Bytes, owner: &Bytes, owner_bytes_min: usize) -> ValidationResult {
     at_least("lock name size in bytes", 1, name.len())?;
     at_most("lock name size in bytes", limits::NAME_BYTES_MAX, name.len())?;
     at_least("lock owner size in bytes", owner_bytes_min, owner.len())?;
     at_most("lock owner size in bytes", LOCK_OWNER_BYTES_MAX, owner.len())
 }
 
-fn at_most(what: &'static str, limit: usize, given: usize) -> Checked {
+fn at_most(what: &'static str, limit: usize, given: usize) -> ValidationResult {
     if given <= limit { Ok(()) } else { too_large(what, limit as u64, given as u64) }
 }
 
-fn at_least(what: &'static str, limit: usize, given: usize) -> Checked {
+fn at_least(what: &'static str, limit: usize, given: usize) -> ValidationResult {
     if given >= limit { Ok(()) } else { too_small(what, limit as u64, given as u64) }
 }
 
-fn too_large(what: &'static str, limit: u64, given: u64) -> Checked {
+fn too_large(what: &'static str, limit: u64, given: u64) -> ValidationResult {
     Err(Invalid::TooLarge { what, limit, given })
 }
 
-fn too_small(what: &'static str, limit: u64, given: u64) -> Checked {
+fn too_small(what: &'static str, limit: u64, given: u64) -> ValidationResult {
     Err(Invalid::TooSmall { what, limit, given })
 }
 
-fn rule(rule: &'static str) -> Checked {
+fn violation(rule: &'static str) -> ValidationResult {
     Err(Invalid::Rule(rule))
 }

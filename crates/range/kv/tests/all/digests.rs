@@ -6,7 +6,7 @@ use bytes::Bytes;
 use holdfast_kv::command::{Compact, Delete, Expire, LeaseGrant, LockAcquire, Put, SessionOpen};
 use holdfast_kv::{
     DIFFERENCES_MAX, Descent, Differences, IndexEntry, Level, LevelReader, Mismatch, RecordName,
-    RecordSubject, StatePart, differing_parts,
+    RecordSubject, StateSection, differing_parts,
 };
 use holdfast_lsm::{Batch, Family, Record};
 use holdfast_model::{ClientId, History, LeaseId, Span};
@@ -24,7 +24,7 @@ fn digests(world: &World, bytes: usize) -> Vec<u64> {
 }
 
 /// Returns the parts in which two worlds differ.
-fn differences(one: &World, other: &World) -> Vec<StatePart> {
+fn differences(one: &World, other: &World) -> Vec<StateSection> {
     differing_parts(Span::ALL, &digests(one, 1 << 20), &digests(other, 100))
 }
 
@@ -75,9 +75,9 @@ fn first(world: &World, family: Family) -> (Bytes, Record) {
     scan.next().expect("there is a record").expect("record")
 }
 
-fn holds(parts: &[StatePart], key: &Bytes) -> bool {
+fn holds(parts: &[StateSection], key: &Bytes) -> bool {
     let position = holdfast_model::position(key);
-    matches!(parts, [StatePart::Keys(span)] if span.contains(position))
+    matches!(parts, [StateSection::Keys(span)] if span.contains(position))
 }
 
 #[test]
@@ -150,7 +150,8 @@ fn a_lost_deletion_is_found_in_its_part() {
 
 #[test]
 fn records_of_leases_and_expiry_are_compared_too() {
-    for (family, part) in [(Family::Lease, StatePart::Leases), (Family::Expiry, StatePart::Expiry)]
+    for (family, part) in
+        [(Family::Lease, StateSection::Leases), (Family::Expiry, StateSection::Expiry)]
     {
         let [good, bad] = replicas();
         let (key, record) = first(&bad, family);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use holdfast_kv::command::{LockAcquire, Mark, Renew, Suspend};
-use holdfast_kv::{At, Birth, Command, Limits, Lineage, LockStanding, Operation, validate};
+use holdfast_kv::{At, Command, Limits, Lineage, LockStanding, Operation, SplitOrigin, validate};
 use holdfast_model::limits::SPAN_WIDTH_MIN;
 use holdfast_model::{LogIndex, RangeId, ReplicaId, Revision, Term};
 
@@ -31,7 +31,7 @@ fn halves_divide_the_keys_and_continue_from_the_same_point() {
     assert_eq!((first.term, first.leader, first.index), (Term(0), ReplicaId(0), index));
     assert_eq!(applied.membership, Some((first, "members of the child".into())));
     assert_eq!(child.machine.durable_applied(), applied);
-    let birth = Some(Birth { parent: RangeId(1), index, clock_ms: 9_000 });
+    let birth = Some(SplitOrigin { parent: RangeId(1), index, clock_ms: 9_000 });
     assert_eq!(child.reader().lineage(), Lineage { birth, ..Lineage::default() });
     let of_parent = Lineage { child: Some(RangeId(2)), split_index: Some(index), birth: None };
     assert_eq!(parent.reader().lineage(), of_parent);

@@ -6,22 +6,21 @@
 //! becomes one engine batch and a list of watch events.
 //!
 //! Keys are in the engine's `data` column family, and have versions. The *internal* families hold
-//! leases, locks, sessions, the expiry index and metadata, without versions. A *run* is a deletion
-//! of very many keys in one revision, stored as one write with a compact list of them. To *clear*
-//! an interval of an internal family is to delete its records with one range tombstone. A record is
-//! *foreign* if it belongs to another range (shard) since a split.
+//! leases, locks, sessions, the expiry index and metadata, without versions. A *run* is a bulk
+//! deletion: very many keys in one revision, stored as one write with a compact list of them. A
+//! record is *foreign* if it belongs to another range (shard) since a split.
 //!
 //! Owns: reads that see earlier changes of the same `apply` call, savepoints, the final batch.
 //! Must never know: the meaning of an operation.
 //! Invariants:
-//! * Nothing reaches the engine before [`Working::into_batch`]; one call makes one batch.
+//! * Nothing reaches the engine before [`WriteBuffer::into_batch`]; one call makes one batch.
 //! * A read returns the same whether the record is in the engine, was prefetched, or was changed
 //!   earlier in the call.
-//! * A cleared interval contains only records that were set after the clearing, and none of the
-//!   engine's.
+//! * An interval that [`WriteBuffer::delete_range`] has deleted contains only records that were set
+//!   afterwards, and none of the engine's.
 //! * Reads of internal families never return a foreign record. For `data`, the caller checks that.
 //! * A run hides its keys in the engine, and also the records that attach them to leases.
-//! * After [`Working::roll_back`] every read returns the same as at the savepoint.
+//! * After [`WriteBuffer::roll_back`] every read returns the same as at the savepoint.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,13 +42,13 @@ use crate::entry::{HEADER_BYTES_MAX, unread_record};
 use crate::foreign::is_owned;
 use crate::key_map::KeyMap;
 use crate::live::record_lengths;
-use crate::loose::Loose;
 use crate::prefetch::Prefetched;
 use crate::records::{
     Attachment, ExpiryClass, ExpiryEntry, ExpiryFloors, attachment_from_key, attachment_key,
     decode_record, family_name,
 };
-use crate::tally::{Sum, Tally};
+use crate::split_hazards::SplitHazards;
+use crate::tally::{SignedSize, Tally};
 use crate::{Entry, Error, Event, EventKind, KeyRun, Previous, Result};
 
 /// Longest previous value kept in memory for watchers while its key is changed, bytes. A longer one
@@ -72,13 +71,13 @@ pub(crate) struct Version {
 
 impl Version {
     /// The version with its value.
-    pub fn whole(entry: Entry) -> Self {
+    pub fn with_value(entry: Entry) -> Self {
         let value_bytes = entry.value.len();
         Self { entry, has_value: true, value_bytes }
     }
 
     /// The version without its value.
-    pub fn bare(entry: Entry) -> Self {
+    pub fn without_value(entry: Entry) -> Self {
         let value_bytes = entry.value.len();
         Self { entry: Entry { value: Bytes::new(), ..entry }, has_value: false, value_bytes }
     }
@@ -144,9 +143,9 @@ impl ValueBudget {
     pub fn keep_detached(&self, entry: Entry) -> Version {
         let is_short = entry.value.len() <= VALUE_HELD_BYTES_MAX;
         if is_short && self.0.try_take(entry.value.len()) {
-            Version::whole(entry)
+            Version::with_value(entry)
         } else {
-            Version::bare(entry)
+            Version::without_value(entry)
         }
     }
 
@@ -161,13 +160,13 @@ impl ValueBudget {
     }
 }
 
-/// The lengths of records at `base` that scans have seen, so that deletions need not look them up
-/// again. It holds at most the keys of one deletion: one call may apply a thousand commands that
-/// only compare keys, and all of these would take gigabytes.
+/// The lengths of records at `start_point` that scans have seen, so that deletions need not look
+/// them up again. It holds at most the keys of one deletion: one call may apply a thousand commands
+/// that only compare keys, and all of these would take gigabytes.
 #[derive(Default)]
-struct Lengths(KeyMap<usize>);
+struct RecordLengths(KeyMap<usize>);
 
-impl Lengths {
+impl RecordLengths {
     fn note(&mut self, key: &Bytes, record_bytes: usize) {
         if self.0.len() < RANGE_DELETE_KEYS_MAX {
             self.0.insert(key.clone(), record_bytes);
@@ -194,19 +193,19 @@ struct WriteInfo {
 
 /// The engine's version of a key that a run deletes; all 0 if this call had replaced it.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Removed {
+pub(crate) struct DeletedVersion {
     pub record_bytes: usize,
     pub lease: LeaseId,
 }
 
 /// A write that deletes many keys.
-struct Run {
+struct BulkDelete {
     /// Its index among the writes.
     at: usize,
     revision: Revision,
     keys: KeyRun,
     /// One for each key.
-    removed: Vec<Removed>,
+    removed: Vec<DeletedVersion>,
 }
 
 /// The written keys in order, for scans. It may have keys whose writes were rolled back.
@@ -245,16 +244,16 @@ struct Undo {
 /// A state to roll back to.
 pub(crate) struct Savepoint {
     writes: usize,
-    cleared: usize,
+    deleted_ranges: usize,
     revision: Revision,
-    loose: Loose,
+    split_hazards: SplitHazards,
 }
 
 /// The engine's state overlaid with the changes of one `apply` call.
-pub(crate) struct Working<'a> {
+pub(crate) struct WriteBuffer<'a> {
     engine: &'a Engine,
     /// The engine's read point when the call began.
-    base: ReadPoint,
+    start_point: ReadPoint,
     /// The newest revision, including changes of this call.
     pub revision: Revision,
     /// Range time of the entry being applied.
@@ -262,28 +261,28 @@ pub(crate) struct Working<'a> {
     /// The key hashes that the range owns; records outside are foreign.
     pub span: Span,
     /// The leases and transactions that a split could break.
-    pub loose: Loose,
+    pub split_hazards: SplitHazards,
     /// The expiry index has no live entries before these times, except foreign ones.
     pub floors: ExpiryFloors,
     /// An interval known to be empty, which scans skip.
-    pub swept: EmptyInterval,
+    pub known_empty: EmptyInterval,
     /// The earliest entry that this call put into the expiry index, even if it was rolled back.
     pub earliest_due_ms: u64,
     /// As `earliest_due_ms`, for leases, locks and sessions only.
     pub earliest_urgent_ms: u64,
     /// Number of entries removed from the expiry index; each leaves a tombstone for a while.
-    pub unindexed: u64,
+    pub expiry_removals: u64,
     /// Whether one of those was the entry of a key.
-    pub has_unindexed_keys: bool,
+    pub has_key_expiry_removals: bool,
     /// Memory for keys and records that are set.
     pub arena: Arena,
-    /// The newest version of keys at `base`.
+    /// The newest version of keys at `start_point`.
     fetched: KeyMap<Option<Version>>,
     /// Budget in `fetched` for values that were not prefetched.
     held: ValueBudget,
     /// Budget for the previous values in events.
     held_in_events: ValueBudget,
-    /// Records of internal families at `base`.
+    /// Records of internal families at `start_point`.
     records: BTreeMap<(Family, Bytes), Option<Bytes>>,
     /// The changes of keys. They end up as the events of the call, without being moved.
     writes: Vec<Event>,
@@ -291,30 +290,31 @@ pub(crate) struct Working<'a> {
     infos: SmallVec<[WriteInfo; 1]>,
     /// The last write of each key, apart from runs.
     latest: KeyMap<usize>,
-    runs: Vec<Run>,
+    runs: Vec<BulkDelete>,
     sorted: RefCell<SortedKeys>,
     internal: BTreeMap<(Family, Bytes), Option<Bytes>>,
     /// Intervals of internal families whose stored records are deleted.
-    cleared: Vec<Interval>,
+    deleted_ranges: Vec<Interval>,
     undo: Option<Vec<Undo>>,
     /// The last entry whose value was loaded on demand. Many items may need the same long value,
     /// and each needs it more than once.
-    completed: RefCell<Option<Entry>>,
+    last_loaded: RefCell<Option<Entry>>,
     /// `None` if live data is not counted.
-    scanned: Option<RefCell<Lengths>>,
-    /// Ends scans of the engine early; see [`Working::limit_scans`].
+    scanned: Option<RefCell<RecordLengths>>,
+    /// Ends scans of the engine early; see [`WriteBuffer::limit_scans`].
     scan_limit: Option<IsWanted>,
 }
 
-impl<'a> Working<'a> {
-    /// Returns the state at `base` (revision 1 if nothing was ever applied), with the prefetched
-    /// records `known`. `counts` is whether [`Working::count_changes`] has to count live data.
+impl<'a> WriteBuffer<'a> {
+    /// Returns the state at `start_point` (revision 1 if nothing was ever applied), with the
+    /// prefetched records `known`. `counts` is whether [`WriteBuffer::count_changes`] has to count
+    /// live data.
     pub fn new(
         engine: &'a Engine,
-        base: ReadPoint,
+        start_point: ReadPoint,
         known: Prefetched,
         floors: ExpiryFloors,
-        swept: EmptyInterval,
+        known_empty: EmptyInterval,
         counts: bool,
     ) -> Self {
         // Most keys are prefetched because they are written.
@@ -323,17 +323,17 @@ impl<'a> Working<'a> {
         latest.reserve(keys);
         Self {
             engine,
-            base,
-            revision: base.revision.max(Revision(1)),
-            clock_ms: base.clock_ms,
+            start_point,
+            revision: start_point.revision.max(Revision(1)),
+            clock_ms: start_point.clock_ms,
             span: Span::ALL,
-            loose: Loose::default(),
+            split_hazards: SplitHazards::default(),
             floors,
-            swept,
+            known_empty,
             earliest_due_ms: u64::MAX,
             earliest_urgent_ms: u64::MAX,
-            unindexed: 0,
-            has_unindexed_keys: false,
+            expiry_removals: 0,
+            has_key_expiry_removals: false,
             arena: Arena::default(),
             fetched: known.data,
             held: ValueBudget::default(),
@@ -345,9 +345,9 @@ impl<'a> Working<'a> {
             runs: Vec::new(),
             sorted: RefCell::default(),
             internal: BTreeMap::new(),
-            cleared: Vec::new(),
+            deleted_ranges: Vec::new(),
             undo: None,
-            completed: RefCell::default(),
+            last_loaded: RefCell::default(),
             scanned: counts.then(RefCell::default),
             scan_limit: None,
         }
@@ -381,8 +381,14 @@ impl<'a> Working<'a> {
             |key: &&Bytes| !self.latest.contains_key(key) && !self.fetched.contains_key(key);
         let unknown = keys.iter().filter(is_unknown).cloned().collect();
         // Never added to `fetched`, whose versions later writes rely on.
-        let stored: KeyMap<Option<Version>> =
-            newest_of(self.engine, unknown, self.base, Some(unread_record), Version::bare)?.into();
+        let stored: KeyMap<Option<Version>> = newest_of(
+            self.engine,
+            unknown,
+            self.start_point,
+            Some(unread_record),
+            Version::without_value,
+        )?
+        .into();
         let newest = |key: &Bytes| match self.last_write(key) {
             Some(write) => live(write).cloned(),
             None => {
@@ -393,46 +399,47 @@ impl<'a> Working<'a> {
         Ok(keys.iter().filter_map(newest).collect())
     }
 
-    /// Returns the newest version of `key`, expired or not; [`Working::complete`] reads its value.
+    /// Returns the newest version of `key`, expired or not; [`WriteBuffer::load_value`] reads its
+    /// value.
     pub fn newest(&mut self, key: &Bytes) -> Result<Option<Version>> {
         if let Some(write) = self.last_write(key) {
-            return Ok(live(write).cloned().map(Version::whole));
+            return Ok(live(write).cloned().map(Version::with_value));
         }
         if let Some(known) = self.fetched.get(key) {
             return Ok(known.clone());
         }
-        let record = self.engine.get(Family::Data, key, self.base)?;
+        let record = self.engine.get(Family::Data, key, self.start_point)?;
         let entry = record.map(|r| decode(key.clone(), r)).transpose()?;
         let version = entry.map(|entry| self.held.keep(entry));
         self.fetched.insert(key.clone(), version.clone());
         Ok(version)
     }
 
-    /// Returns the entry of a version from [`Working::newest`], with its value.
-    pub fn complete(&self, version: &Version) -> Result<Entry> {
+    /// Returns the entry of a version from [`WriteBuffer::newest`], with its value.
+    pub fn load_value(&self, version: &Version) -> Result<Entry> {
         if version.has_value {
             return Ok(version.entry.clone());
         }
         // A version written by this call is whole, so this one is stored in the engine.
         let Entry { key, revision, .. } = &version.entry;
-        let mut completed = self.completed.borrow_mut();
+        let mut last_loaded = self.last_loaded.borrow_mut();
         let is_requested = |entry: &&Entry| entry.revision == *revision && entry.key == *key;
-        if let Some(entry) = completed.as_ref().filter(is_requested) {
+        if let Some(entry) = last_loaded.as_ref().filter(is_requested) {
             return Ok(entry.clone());
         }
-        let record = self.engine.get(Family::Data, key, self.base)?;
+        let record = self.engine.get(Family::Data, key, self.start_point)?;
         let missing = Error::MalformedRecord { family: "data", what: "version has no record" };
         let entry = decode(key.clone(), record.ok_or(missing)?)?;
-        *completed = Some(entry.clone());
+        *last_loaded = Some(entry.clone());
         Ok(entry)
     }
 
     /// Returns the version of `key` at `revision`, which must not be compacted.
-    pub fn at(&self, key: &Bytes, revision: Revision) -> Result<Option<Entry>> {
+    pub fn get_at(&self, key: &Bytes, revision: Revision) -> Result<Option<Entry>> {
         if let Some(write) = self.write_upto(key, revision) {
             return Ok(live(write).cloned());
         }
-        let point = self.base.at_revision(self.base.revision.min(revision));
+        let point = self.start_point.at_revision(self.start_point.revision.min(revision));
         let record = self.engine.get(Family::Data, key, point)?;
         record.map(|r| decode(key.clone(), r)).transpose()
     }
@@ -450,11 +457,11 @@ impl<'a> Working<'a> {
             return Ok(());
         }
         let overlay = self.overlay(start, end, revision);
-        let hides = |run: &&Run| run.revision <= revision && run.keys.overlaps(start, end);
-        let runs: Vec<&Run> = self.runs.iter().filter(hides).collect();
-        let point = self.base.at_revision(self.base.revision.min(revision));
+        let hides = |run: &&BulkDelete| run.revision <= revision && run.keys.overlaps(start, end);
+        let runs: Vec<&BulkDelete> = self.runs.iter().filter(hides).collect();
+        let point = self.start_point.at_revision(self.start_point.revision.min(revision));
         let stored = self.stored(Family::Data, start, end, point)?;
-        let scanned = self.scanned.as_ref().filter(|_| point.revision == self.base.revision);
+        let scanned = self.scanned.as_ref().filter(|_| point.revision == self.start_point.revision);
         merge(stored, overlay, |key, value| {
             if matches!(value, Merged::Stored(_)) && runs.iter().any(|run| run.keys.contains(&key))
             {
@@ -515,21 +522,22 @@ impl<'a> Working<'a> {
         if let Some(write) = self.last_write(key) {
             return Ok(write.entry.revision >= revision);
         }
-        if !checks_engine || revision > self.base.revision {
+        if !checks_engine || revision > self.start_point.revision {
             return Ok(false);
         }
-        let newest = self.engine.versions(key, self.base, 1, 1)?;
+        let newest = self.engine.versions(key, self.start_point, 1, 1)?;
         Ok(newest.first().is_some_and(|deletion| deletion.revision >= revision))
     }
 
     /// Returns the revision of the first change of `key` after `after`, which must not be
     /// compacted. Cost: a binary search, since the engine lists the newest versions first.
     pub fn next_change(&self, key: &Bytes, after: Revision) -> Result<Option<Revision>> {
-        let (mut low, mut high, mut next) = (after.0, self.base.revision.0, None);
+        let (mut low, mut high, mut next) = (after.0, self.start_point.revision.0, None);
         // The key has no version in `(after, low]`, and none between `high` and `next`.
         while low < high {
             let probe = high - (high - low) / 2;
-            let found = self.engine.versions(key, self.base.at_revision(Revision(probe)), 1, 1)?;
+            let found =
+                self.engine.versions(key, self.start_point.at_revision(Revision(probe)), 1, 1)?;
             match found.first().map(|change| change.revision).filter(|found| *found > after) {
                 Some(revision) => (high, next) = (revision.0 - 1, Some(revision)),
                 None => low = probe,
@@ -543,7 +551,7 @@ impl<'a> Working<'a> {
     }
 
     /// Records a version under its own revision, without an event. It must be newer than all
-    /// versions of its key. `existed` is whether [`Working::newest`] finds the key.
+    /// versions of its key. `existed` is whether [`WriteBuffer::newest`] finds the key.
     pub fn import(&mut self, kind: EventKind, entry: Entry, ordinal: u32, existed: bool) {
         self.revision = self.revision.max(entry.revision);
         let info = WriteInfo { ordinal, is_imported: true, existed, before: None };
@@ -551,7 +559,7 @@ impl<'a> Working<'a> {
     }
 
     /// Records one change of a key under `entry.revision`. A removal needs only the key and
-    /// revision of `entry`. `existed` is whether [`Working::newest`] finds the key.
+    /// revision of `entry`. `existed` is whether [`WriteBuffer::newest`] finds the key.
     pub fn write(
         &mut self,
         kind: EventKind,
@@ -560,7 +568,10 @@ impl<'a> Working<'a> {
         previous: Previous,
         existed: bool,
     ) {
-        assert!(entry.revision > self.base.revision, "a change is newer than what is applied");
+        assert!(
+            entry.revision > self.start_point.revision,
+            "a change is newer than what is applied"
+        );
         let previous = self.held_in_events.previous(previous);
         let info = WriteInfo { ordinal, is_imported: false, existed, before: None };
         self.push(Event { kind, entry, previous, run: None }, info);
@@ -571,13 +582,13 @@ impl<'a> Working<'a> {
     pub fn delete_run(
         &mut self,
         keys: KeyRun,
-        removed: Vec<Removed>,
+        removed: Vec<DeletedVersion>,
         revision: Revision,
         ordinal: u32,
     ) {
-        assert!(revision > self.base.revision, "a change is newer than what is applied");
+        assert!(revision > self.start_point.revision, "a change is newer than what is applied");
         let Some(write) = Event::of_run(keys.clone(), revision) else { return };
-        self.runs.push(Run { at: self.writes.len(), revision, keys, removed });
+        self.runs.push(BulkDelete { at: self.writes.len(), revision, keys, removed });
         self.writes.push(write);
         self.infos.push(WriteInfo { ordinal, is_imported: false, existed: true, before: None });
     }
@@ -589,7 +600,7 @@ impl<'a> Working<'a> {
             assert!(is_own, "no key outside the span is written");
         }
         if write.kind == EventKind::Put {
-            self.swept.fill(&write.entry.key);
+            self.known_empty.note_put(&write.entry.key);
         }
         let before = self.latest.insert(write.entry.key.clone(), self.writes.len());
         self.writes.push(write);
@@ -602,7 +613,7 @@ impl<'a> Working<'a> {
         let Some(scanned) = self.scanned.as_ref().map(RefCell::borrow) else { return Ok(()) };
         let mut unknown = Vec::new();
         for (key, removed) in self.removed_by_runs().filter(|(_, old)| old.record_bytes > 0) {
-            tally.add(self.span, &key, Sum::removed(&key, removed.record_bytes));
+            tally.add(self.span, &key, SignedSize::removed(&key, removed.record_bytes));
         }
         for (at, (write, info)) in self.writes.iter().zip(&self.infos).enumerate() {
             if info.before.is_some() || write.run.is_some() {
@@ -613,35 +624,39 @@ impl<'a> Working<'a> {
                 _ if self.runs.iter().any(|run| run.at < at && run.keys.contains(key)) => {}
                 (Some(Some(old)), _) => {
                     let bytes = old.entry.record_bytes(old.value_bytes);
-                    tally.add(self.span, key, Sum::removed(key, bytes));
+                    tally.add(self.span, key, SignedSize::removed(key, bytes));
                 }
                 (Some(None), _) => {}
-                (None, Some(bytes)) => tally.add(self.span, key, Sum::removed(key, bytes)),
+                (None, Some(bytes)) => tally.add(self.span, key, SignedSize::removed(key, bytes)),
                 (None, None) => unknown.push(key.clone()),
             }
             let newest = self.last_write(key);
             if let Some(entry) = newest.and_then(live) {
-                tally.add(self.span, key, Sum::added(key, entry.record_bytes(entry.value.len())));
+                tally.add(
+                    self.span,
+                    key,
+                    SignedSize::added(key, entry.record_bytes(entry.value.len())),
+                );
             }
         }
         if !unknown.is_empty() {
-            let lengths = record_lengths(self.engine, &unknown, self.base)?;
+            let lengths = record_lengths(self.engine, &unknown, self.start_point)?;
             for (key, bytes) in unknown.iter().zip(lengths) {
                 if let Some(bytes) = bytes {
-                    tally.add(self.span, key, Sum::removed(key, bytes));
+                    tally.add(self.span, key, SignedSize::removed(key, bytes));
                 }
             }
         }
         Ok(())
     }
 
-    fn removed_by_runs(&self) -> impl Iterator<Item = (Bytes, &Removed)> {
+    fn removed_by_runs(&self) -> impl Iterator<Item = (Bytes, &DeletedVersion)> {
         self.runs.iter().flat_map(|run| run.keys.keys().zip(&run.removed))
     }
 
     /// Whether the changes of the entry at `index` may be in the engine: it precedes this call.
     pub fn is_stored(&self, index: u64) -> bool {
-        index <= self.base.index.0
+        index <= self.start_point.index.0
     }
 
     /// Returns the revision of the first deletion or expiry that this call made after `revision`.
@@ -668,13 +683,13 @@ impl<'a> Working<'a> {
         if let Some(value) = self.internal.get(&(family, key.clone())) {
             return Ok(value.clone());
         }
-        if self.is_cleared(family, key) {
+        if self.is_range_deleted(family, key) {
             return Ok(None);
         }
         if let Some(known) = self.records.get(&(family, key.clone())) {
             return Ok(known.clone());
         }
-        Ok(self.engine.get(family, key, self.base)?.map(|record| record.value))
+        Ok(self.engine.get(family, key, self.start_point)?.map(|record| record.value))
     }
 
     /// Sets or removes a record of an internal family.
@@ -688,7 +703,7 @@ impl<'a> Working<'a> {
 
     /// Removes all records of `[start, end)` in an internal family. It leaves a single range
     /// tombstone, which costs more than the tombstone of one record, so it is for many records.
-    pub fn clear(&mut self, family: Family, start: Bytes, end: Bytes) {
+    pub fn delete_range(&mut self, family: Family, start: Bytes, end: Bytes) {
         if start >= end {
             return;
         }
@@ -697,15 +712,15 @@ impl<'a> Working<'a> {
         for key in set {
             self.set(family, key, None);
         }
-        self.cleared.push(Interval { family, start, end });
+        self.deleted_ranges.push(Interval { family, start, end });
     }
 
-    fn is_cleared(&self, family: Family, key: &Bytes) -> bool {
-        let detaches = |run: &Run| match attachment_from_key(key) {
+    fn is_range_deleted(&self, family: Family, key: &Bytes) -> bool {
+        let detaches = |run: &BulkDelete| match attachment_from_key(key) {
             Ok(Attachment::Key(key)) => run.keys.contains(&key),
             _ => false,
         };
-        self.cleared.iter().any(|interval| interval.contains(family, key))
+        self.deleted_ranges.iter().any(|interval| interval.contains(family, key))
             || family == Family::Lease && self.runs.iter().any(detaches)
     }
 
@@ -742,9 +757,9 @@ impl<'a> Working<'a> {
             .range((family, start.clone())..(family, end.clone()))
             .map(|((_, key), value)| (key.clone(), value.clone()))
             .collect();
-        let stored = self.stored(family, &start, &end, self.base)?;
+        let stored = self.stored(family, &start, &end, self.start_point)?;
         let is_left = |found: &holdfast_lsm::Result<(Bytes, Record)>| {
-            found.as_ref().map_or(true, |(key, _)| !self.is_cleared(family, key))
+            found.as_ref().map_or(true, |(key, _)| !self.is_range_deleted(family, key))
         };
         merge(stored.filter(is_left), overlay, |key, found| {
             // `defect!` is true only if a test enables a seeded bug, in which expiry counts foreign
@@ -761,7 +776,7 @@ impl<'a> Working<'a> {
 
     /// Returns at most `limit` entries of a class of the expiry index that are due before `to_ms`,
     /// in order, each with the lease its key is attached to.
-    pub fn due(
+    pub fn due_entries(
         &self,
         class: ExpiryClass,
         to_ms: u64,
@@ -776,7 +791,7 @@ impl<'a> Working<'a> {
     }
 
     /// Adds `due` to the expiry index; `lease` is the one its key is attached to.
-    pub fn index(&mut self, due: &ExpiryEntry, lease: LeaseId) {
+    pub fn add_expiry(&mut self, due: &ExpiryEntry, lease: LeaseId) {
         let class = due.class();
         self.floors.set(class, self.floors.of(class).min(due.at_ms));
         self.earliest_due_ms = self.earliest_due_ms.min(due.at_ms);
@@ -787,9 +802,9 @@ impl<'a> Working<'a> {
     }
 
     /// Removes `due` from the expiry index.
-    pub fn unindex(&mut self, due: &ExpiryEntry) {
-        self.unindexed += 1;
-        self.has_unindexed_keys |= due.class() == ExpiryClass::Keys;
+    pub fn remove_expiry(&mut self, due: &ExpiryEntry) {
+        self.expiry_removals += 1;
+        self.has_key_expiry_removals |= due.class() == ExpiryClass::Keys;
         self.set(Family::Expiry, due.key(), None);
     }
 
@@ -798,22 +813,27 @@ impl<'a> Working<'a> {
         assert!(self.undo.is_none(), "savepoints do not nest");
         self.undo = Some(Vec::new());
         let writes = self.writes.len();
-        let cleared = self.cleared.len();
-        Savepoint { writes, cleared, revision: self.revision, loose: self.loose }
+        let deleted_ranges = self.deleted_ranges.len();
+        Savepoint {
+            writes,
+            deleted_ranges,
+            revision: self.revision,
+            split_hazards: self.split_hazards,
+        }
     }
 
     /// Ends a section and keeps its changes.
-    pub fn keep(&mut self, _savepoint: Savepoint) {
+    pub fn release_savepoint(&mut self, _savepoint: Savepoint) {
         self.undo = None;
     }
 
     /// Ends a section and undoes its changes.
     pub fn roll_back(&mut self, savepoint: Savepoint) {
         self.revision = savepoint.revision;
-        self.loose = savepoint.loose;
+        self.split_hazards = savepoint.split_hazards;
         // Removed keys are visible again.
-        self.swept = EmptyInterval::default();
-        self.cleared.truncate(savepoint.cleared);
+        self.known_empty = EmptyInterval::default();
+        self.deleted_ranges.truncate(savepoint.deleted_ranges);
         self.runs.retain(|run| run.at < savepoint.writes);
         let sorted = self.sorted.get_mut();
         sorted.writes = sorted.writes.min(savepoint.writes);
@@ -859,14 +879,14 @@ impl<'a> Working<'a> {
             batch.delete(Family::Lease, attachment, index, 0);
         }
         // A range tombstone does not hide records of the same index and ordinal.
-        for Interval { family, start, end } in &self.cleared {
+        for Interval { family, start, end } in &self.deleted_ranges {
             batch.delete_range(*family, start.clone(), end.clone(), index, 0);
         }
-        let cleared = &self.cleared;
+        let deleted_ranges = &self.deleted_ranges;
         for ((family, key), value) in self.internal {
             match value {
                 Some(value) => batch.put(family, key, index, 0, value),
-                None if cleared.iter().any(|interval| interval.contains(family, &key)) => {}
+                None if deleted_ranges.iter().any(|interval| interval.contains(family, &key)) => {}
                 None => batch.delete(family, key, index, 0),
             }
         }
@@ -931,17 +951,17 @@ pub(crate) fn interval(start: &Bytes, end: &Bytes) -> (Bound<Bytes>, Bound<Bytes
 }
 
 /// Reads the newest versions of `keys`. `keep` may drop the value of each before the
-/// next one is read. With a `stand_in`, long values are not read.
+/// next one is read. With a `placeholder`, long values are not read.
 pub(crate) fn newest_of(
     engine: &Engine,
     keys: Vec<Bytes>,
     at: ReadPoint,
-    stand_in: Option<Placeholder>,
+    placeholder: Option<Placeholder>,
     keep: impl Fn(Entry) -> Version,
 ) -> Result<Vec<(Bytes, Option<Version>)>> {
     let slices: Vec<&[u8]> = keys.iter().map(Bytes::as_ref).collect();
     let version = |record: Record| decode(Bytes::new(), record).map(&keep);
-    let found = engine.multi_get_with(Family::Data, &slices, at, stand_in, version)?;
+    let found = engine.multi_get_with(Family::Data, &slices, at, placeholder, version)?;
     let named = |(key, found): (Bytes, Option<Result<Version>>)| {
         let mut version = found.transpose()?;
         if let Some(version) = &mut version {
@@ -977,7 +997,7 @@ mod tests {
     #[test]
     fn scans_of_many_keys_keep_no_more_lengths_than_one_deletion_needs() {
         let key = |number: usize| Bytes::from(number.to_string());
-        let mut lengths = Lengths::default();
+        let mut lengths = RecordLengths::default();
         for number in 0..=2 * RANGE_DELETE_KEYS_MAX {
             lengths.note(&key(number), number);
         }

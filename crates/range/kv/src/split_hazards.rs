@@ -1,54 +1,54 @@
 //! Tracks the leases and transactions that a split of a range (one shard) could break.
 //!
-//! An *attachment* is a key or lock that expires with a lease, so both must stay in one range. But
-//! each has its own *position*, a 64-bit hash, and a split halves the range's *span* of positions.
-//! A split could thus put them into different ranges. Such an attachment is *loose*: its position
-//! and the lease's differ in the upper 32 bits, which are all that a lease ID stores of its
-//! position.
+//! A key or lock that is attached to a lease must stay in the same range as the lease. But each has
+//! its own *position*, a 64-bit hash, and a split halves the range's *span* of positions. A lease
+//! ID stores only the upper 32 bits of its position, and no split divides positions that agree in
+//! those bits. All other positions are *separable*: some split could put them into different
+//! ranges.
 //!
-//! The *ring* of all positions consists of eight equal *eighths*, given by the top three bits. A
-//! range that may split accepts only attachments in their lease's eighth, just like a keyspace with
-//! the default of eight fixed ranges. So a split between two eighths is harmless, and only one
-//! within an eighth has to wait. Loose attachments are counted per eighth, so that each half of a
-//! split knows its counts without a scan.
+//! The top three bits of a position select its *eighth* of the hash ring. A range that may split
+//! accepts only attachments in their lease's eighth, just like a keyspace with the default of eight
+//! fixed ranges. So a split between two eighths is harmless, and only one within an eighth has to
+//! wait. Separable attachments are counted per eighth, so that each half of a split knows its
+//! counts without a scan.
 //!
 //! For example, a lease at `0x21…` has a key at `0x3a…`, and both are in eighth 1 (`0x20…` to
 //! `0x3f…`). A range with eighths 0 and 1 can split at `0x20…`. The next split, at `0x30…`, would
 //! separate the two, and is refused until the attachment is gone.
 //!
 //! Transactions have the same problem until the range reaches *apply version* 4 (the version of its
-//! state machine's rules), which lets them cross ranges. A transaction is loose if the positions of
-//! its keys differ in the upper 32 bits. Its client may send it again at any time, so it sets a
-//! flag on its eighth. The flag blocks automatic splits within that eighth, even those planned
-//! earlier. It outlasts the upgrade, and only a split that an operator requests there clears it.
+//! state machine's rules), which lets them cross ranges. A client may send a transaction again at
+//! any time, so one with separable keys sets a flag on its eighth. The flag blocks automatic splits
+//! within that eighth, even those planned earlier. It outlasts the upgrade, and only a split that
+//! an operator requests there clears it.
 //!
 //! Invariants:
 //! * The counts are exact while the range may split, and 0 otherwise.
-//! * A split is applied only if it divides no eighth with loose attachments, and if no attachment
-//!   crosses eighths.
+//! * A split is applied only if it divides no eighth with separable attachments, and if no
+//!   attachment crosses eighths.
 
 use holdfast_model::{LeaseId, Span};
 
-use crate::records::LooseRecord;
+use crate::records::SplitHazardsRecord;
 
-/// Number of equal arcs of the ring within which an attachment may be loose.
+/// Number of equal arcs of the ring. A new attachment must be in the same one as its lease.
 const EIGHTHS: usize = 8;
 /// Bits of a position that do not select its eighth.
 const EIGHTH_BITS: u32 = u64::BITS - EIGHTHS.ilog2();
 
-/// The counts of a range's loose attachments, and the flags of its loose transactions.
+/// The counts of a range's separable attachments, and the flags of its separable transactions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Loose {
-    /// Those in the eighth of their lease, by eighth.
+pub(crate) struct SplitHazards {
+    /// The attachments in the eighth of their lease, by eighth.
     within: [u64; EIGHTHS],
     /// The others: they were imported, or made before the range was allowed to split.
     crossing: u64,
-    /// One bit for each eighth in which a loose transaction has run.
+    /// One bit for each eighth in which a transaction with separable keys has run.
     transactions: u32,
 }
 
-impl Loose {
-    /// Adds `change` attachments at `position` to `lease`, if they are loose.
+impl SplitHazards {
+    /// Adds `change` attachments at `position` to `lease`, if they are separable from it.
     pub fn count(&mut self, lease: LeaseId, position: u64, change: i64) {
         if !are_separable(position, lease.position()) {
             return;
@@ -69,18 +69,18 @@ impl Loose {
         self.crossing + divided_eighth(span).map_or(0, |number| self.within[number])
     }
 
-    /// Records a loose transaction with a key at `position`.
-    pub fn mark_transaction(&mut self, position: u64) {
+    /// Records a transaction with separable keys, one of which is at `position`.
+    pub fn flag_transaction(&mut self, position: u64) {
         self.transactions |= 1 << eighth(position);
     }
 
-    /// Whether a split of `span` divides an eighth in which a loose transaction has run.
+    /// Whether a split of `span` divides an eighth in which such a transaction has run.
     pub fn has_transactions_at_risk(&self, span: Span) -> bool {
         divided_eighth(span).is_some_and(|number| self.transactions & (1 << number) != 0)
     }
 
     /// Returns the state of one half, after a split of `whole` that had no attachment
-    /// [at risk](Loose::at_risk).
+    /// [at risk](SplitHazards::at_risk).
     pub fn of_half(mut self, whole: Span, half: Span) -> Self {
         assert_eq!(self.at_risk(whole), 0, "a split separates no attachment from its lease");
         if let Some(number) = divided_eighth(whole) {
@@ -97,15 +97,15 @@ impl Loose {
     }
 
     /// Returns the counts that a record holds; `None` if it is malformed.
-    pub fn of(record: LooseRecord) -> Option<Self> {
-        let LooseRecord { within, crossing, transactions } = record;
+    pub fn of(record: SplitHazardsRecord) -> Option<Self> {
+        let SplitHazardsRecord { within, crossing, transactions } = record;
         Some(Self { within: within.try_into().ok()?, crossing, transactions })
     }
 
-    /// Returns its record; `None` if nothing is loose.
-    pub fn to_record(self) -> Option<LooseRecord> {
+    /// Returns its record; `None` if there is no hazard.
+    pub fn to_record(self) -> Option<SplitHazardsRecord> {
         let Self { within, crossing, transactions } = self;
-        let record = || LooseRecord { within: within.to_vec(), crossing, transactions };
+        let record = || SplitHazardsRecord { within: within.to_vec(), crossing, transactions };
         (self != Self::default()).then(record)
     }
 }
@@ -137,19 +137,20 @@ mod tests {
 
     #[test]
     fn attachment_is_at_risk_only_in_a_split_of_its_eighth() {
-        let (mut loose, second) = (Loose::default(), 1 << EIGHTH_BITS);
-        loose.count(LeaseId::new(second, 1), second + 7, 1);
-        assert_eq!(loose.to_record(), None, "the upper 32 bits are equal");
-        loose.count(LeaseId::new(second, 1), second + (1 << 32), 1);
-        assert_eq!(loose.to_record().and_then(Loose::of), Some(loose));
-        let at_risk = |ranges, number: usize| loose.at_risk(Span::split_ring(ranges)[number]);
+        let (mut split_hazards, second) = (SplitHazards::default(), 1 << EIGHTH_BITS);
+        split_hazards.count(LeaseId::new(second, 1), second + 7, 1);
+        assert_eq!(split_hazards.to_record(), None, "the upper 32 bits are equal");
+        split_hazards.count(LeaseId::new(second, 1), second + (1 << 32), 1);
+        assert_eq!(split_hazards.to_record().and_then(SplitHazards::of), Some(split_hazards));
+        let at_risk =
+            |ranges, number: usize| split_hazards.at_risk(Span::split_ring(ranges)[number]);
         assert_eq!([at_risk(1, 0), at_risk(4, 0), at_risk(8, 0), at_risk(8, 1)], [0, 0, 0, 1]);
 
         let whole = Span::split_ring(4)[0];
         let (lower, upper) = whole.halves().unwrap();
-        assert_eq!(loose.of_half(whole, lower), Loose::default());
-        assert_eq!(loose.of_half(whole, upper), loose);
-        loose.count(LeaseId::new(second, 1), 0, 1);
-        assert_eq!(loose.at_risk(Span::ALL), 1);
+        assert_eq!(split_hazards.of_half(whole, lower), SplitHazards::default());
+        assert_eq!(split_hazards.of_half(whole, upper), split_hazards);
+        split_hazards.count(LeaseId::new(second, 1), 0, 1);
+        assert_eq!(split_hazards.at_risk(Span::ALL), 1);
     }
 }

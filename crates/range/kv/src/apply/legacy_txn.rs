@@ -1,8 +1,8 @@
 //! Legacy rules for transactions, from before they could cross ranges (shards).
 //!
 //! Until an upgrade is finalized, a replica must apply entries exactly as the previous release
-//! does. A range's *apply version* selects the rules. Below version 4, a transaction is *confined*
-//! to one range, and a split must not change its result. So a keyspace that may split always
+//! does. A range's *apply version* selects the rules. Below version 4, a transaction runs in a
+//! single range, and a split must not change its result. So a keyspace that may split always
 //! behaves as if it had eight fixed ranges, each with an *eighth* of all key hashes.
 //!
 //! Example: a transaction writes `a`, whose hash is in eighth 7. It also scans the prefix `{b}/`.
@@ -10,18 +10,17 @@
 //! eight ranges, the scan runs in the range of `a` and finds nothing. So it must also find nothing
 //! while a single range still has both eighths.
 //!
-//! A key's hash is its *position*, and the positions that a range owns are its *span*. A client's
-//! *session* stores the results of its writes, so that a retry is not executed twice.
+//! A key's hash is its *position*, and the positions that a range owns are its *span*.
 //!
 //! This module can be deleted once every supported release has apply version 4.
 
 use holdfast_model::{Span, position};
 
 use super::Applier;
-use super::reach::PositionVisitor;
+use super::span_overlap::PositionVisitor;
 use crate::command::{Item, RangeRead, SessionTag, Txn, TxnOperation, User, tag_position};
-use crate::loose::eighth;
-use crate::sessions::Verdict;
+use crate::sessions::DedupResult;
+use crate::split_hazards::eighth;
 use crate::{Outcome, Result};
 
 /// The eighths that contain the keys that a transaction names individually, not by an interval. Bit
@@ -61,32 +60,33 @@ fn eighth_bit(key: &[u8]) -> u8 {
     1 << eighth(position(key))
 }
 
-// `Applier` is the state of a range (one shard) while a batch of log entries is applied, and its
-// `work` is the write buffer.
+// `Applier` is the state of a range (one shard) while a batch of log entries is applied.
 impl Applier<'_> {
-    /// Returns the eighths to which the range limits the reads of a confined transaction.
+    /// Returns the eighths to which the range limits the reads of a legacy transaction.
     pub(super) fn eighths_of(&self, txn: &Txn) -> KeyEighths {
         if self.may_split() { KeyEighths::of(txn) } else { KeyEighths::default() }
     }
 
-    /// Flags the eighth of `txn` if the transaction is *loose*: a split could put its keys into
-    /// different ranges, after which it could no longer run. The flag blocks automatic splits of
-    /// that eighth.
-    pub(super) fn mark_if_loose(&mut self, txn: &Txn, eighths: KeyEighths) {
+    /// Flags the eighth of `txn` if a split could put its keys into different ranges, after which
+    /// it could no longer run. The flag blocks automatic splits of that eighth.
+    pub(super) fn flag_if_separable(&mut self, txn: &Txn, eighths: KeyEighths) {
         // The visitor finds the `first` position of the transaction, and whether a split could
         // separate another from it. Without single keys, it uses the starts of the intervals.
-        let mut visitor =
-            PositionVisitor { lacks_keys: eighths.0 == 0, ..PositionVisitor::new(Span::ALL) };
+        let mut visitor = PositionVisitor {
+            has_only_intervals: eighths.0 == 0,
+            ..PositionVisitor::new(Span::ALL)
+        };
         visitor.txn(txn, eighths);
-        if visitor.is_loose
+        if visitor.is_separable
             && let Some(position) = visitor.first
         {
-            self.work.loose.mark_transaction(position);
+            self.buffer.split_hazards.flag_transaction(position);
         }
     }
 
     /// Refuses an item (one operation of a request) with a key outside the span, and changes
-    /// nothing. `tag` identifies the client's session, and is unrelated to a `{tag}`.
+    /// nothing. `tag` identifies the client's session, which stores the results of its writes for
+    /// retries. It is unrelated to a `{tag}`.
     ///
     /// The exception is the retry of a transaction that ran before a split divided its keys. No
     /// range can run it again, and a refusal would make its client believe that it never ran. It
@@ -100,10 +100,11 @@ impl Applier<'_> {
         if !self.allows_cross_range()
             // Some key is still in this range, and the client's session has a result for this item.
             && let (Some(client), Some(operation)) = (tag.client_id(), &item.operation)
-            && self.reach(operation).has_own
+            && self.span_overlap(operation).has_own
             && self.sessions.belongs_to(client, user.map(|user| &user.name))
-            && let payload = operation.payload_hash_in(&mut self.work.arena)
-            && let Ok(Verdict::Duplicate(cached)) = self.sessions.verdict(client, item.seq, payload)
+            && let payload = operation.payload_hash_in(&mut self.buffer.arena)
+            && let Ok(DedupResult::Duplicate(cached)) =
+                self.sessions.deduplicate(client, item.seq, payload)
         {
             return self.replay_result(&cached, operation);
         }

@@ -9,24 +9,20 @@
 //! split. If `{u1}` has moved to the other half, a read of its interval would appear empty here,
 //! and a retried write would get its stored result without being executed.
 //!
-//! One legacy rule applies until the range's *apply version* (the version of its state machine)
-//! allows transactions across ranges. Such a range imitates a keyspace of eight fixed ranges, each
-//! with an *eighth* of the ring, so that splits change no result. Take a transaction that puts `k`
-//! in eighth 2, and reads the interval of `{u1}` in eighth 5. A fixed range would run it and find
-//! no keys of `{u1}`, so that read is skipped here and does not count as foreign. `KeyEighths` is
-//! the set of eighths of a transaction's individual keys, here only 2. The empty default skips no
-//! read.
+//! During an upgrade from a release without transactions across ranges, a range treats some
+//! interval reads as empty (see `legacy_txn.rs`). `KeyEighths::excludes` identifies those reads,
+//! which never count as foreign. Its default value excludes none.
 
 use holdfast_model::{LeaseId, Span, position};
 
 use super::{Applier, KeyEighths};
 use crate::Refusal;
 use crate::command::{Operation, SPLITS_APPLY_VERSION, Share, Txn, TxnOperation, tag_position};
-use crate::loose::are_separable;
+use crate::split_hazards::are_separable;
 
-/// The relation of an operation to a span.
+/// The location of an operation's keys relative to a span.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Reach {
+pub(super) struct SpanOverlap {
     /// Whether it refers to a position inside the span.
     pub has_own: bool,
     /// Whether it refers to one outside.
@@ -45,25 +41,25 @@ impl Applier<'_> {
     }
 
     /// Returns the relation of `operation` to the range's span.
-    pub(super) fn reach(&self, operation: &Operation) -> Reach {
+    pub(super) fn span_overlap(&self, operation: &Operation) -> SpanOverlap {
         let span = self.config.map_or(Span::ALL, |config| config.span);
         let mut visitor = PositionVisitor::new(span);
         match operation {
-            // The legacy rule of eighths applies.
+            // The rules of the earlier release apply.
             Operation::Txn(txn) if !self.allows_cross_range() => {
                 visitor.txn(txn, KeyEighths::of(txn))
             }
             operation => visitor.operation(operation),
         }
-        visitor.reach
+        visitor.overlap
     }
 
     /// Returns the relation of `share`, this range's portion of a transaction across ranges, to its
     /// span.
-    pub(super) fn reach_of_share(&self, share: &Share) -> Reach {
-        let mut visitor = PositionVisitor::new(self.work.span);
+    pub(super) fn span_overlap_of_share(&self, share: &Share) -> SpanOverlap {
+        let mut visitor = PositionVisitor::new(self.buffer.span);
         visitor.txn(&share.txn, KeyEighths::default());
-        visitor.reach
+        visitor.overlap
     }
 
     /// Returns the refusal for something that the range does not own at its current epoch.
@@ -75,19 +71,25 @@ impl Applier<'_> {
 /// Visits the positions of an operation, and classifies them.
 pub(super) struct PositionVisitor {
     pub span: Span,
-    pub reach: Reach,
+    pub overlap: SpanOverlap,
     /// Whether the operation has only intervals, and no single key. Each interval then counts at
     /// the position of its start, because the request was routed by that.
-    pub lacks_keys: bool,
+    pub has_only_intervals: bool,
     /// The first position that was visited.
     pub first: Option<u64>,
     /// Whether a split could separate another position from that one.
-    pub is_loose: bool,
+    pub is_separable: bool,
 }
 
 impl PositionVisitor {
     pub fn new(span: Span) -> Self {
-        Self { span, reach: Reach::default(), lacks_keys: false, first: None, is_loose: false }
+        Self {
+            span,
+            overlap: SpanOverlap::default(),
+            has_only_intervals: false,
+            first: None,
+            is_separable: false,
+        }
     }
 
     /// Visits the keys, lock names and lease IDs of `operation`. The lease that a key or lock is to
@@ -133,10 +135,10 @@ impl PositionVisitor {
     }
 
     fn interval(&mut self, start: &[u8], end: &[u8]) {
-        if self.lacks_keys || tag_position(start, end).is_some() {
+        if self.has_only_intervals || tag_position(start, end).is_some() {
             self.key(start)
         } else {
-            self.reach.has_wide_interval = true
+            self.overlap.has_wide_interval = true
         }
     }
 
@@ -146,8 +148,8 @@ impl PositionVisitor {
 
     fn position(&mut self, position: u64) {
         let is_own = self.span.contains(position);
-        self.reach.has_own |= is_own;
-        self.reach.has_foreign |= !is_own;
-        self.is_loose |= are_separable(*self.first.get_or_insert(position), position);
+        self.overlap.has_own |= is_own;
+        self.overlap.has_foreign |= !is_own;
+        self.is_separable |= are_separable(*self.first.get_or_insert(position), position);
     }
 }
