@@ -9,9 +9,8 @@
 //! 9,000 as a segment, while the others wait. Then all take their pages from it.
 //!
 //! A *range* is a shard, and the *engine* is its LSM tree. A *live* watch is one that has caught
-//! up. An `Outline` is the events of one revision. If the revision is *large* (has many bytes), it
-//! omits their long values. A *bulk deletion* removes very many keys, and is packed into one event
-//! with a list of them, a *run*.
+//! up. If a revision is *large* (has many bytes), the cache omits its long values. A *bulk
+//! deletion* removes very many keys, and is packed into one event with a list of them, a *run*.
 //!
 //! Owns: the cached segments, for all replicas of a node.
 //! Must never know: how a watch delivers its events.
@@ -33,19 +32,19 @@ use holdfast_runtime::request::contain;
 use holdfast_runtime::{Pool, spawn};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
+use crate::buffered_events::BufferedEvents;
 use crate::error::WatchError;
 use crate::filter::WatchFilter;
 use crate::memory_slots::MemorySlots;
-use crate::outline::Outline;
 
 /// Number of full-sized segments that fit into the cache.
 const SEGMENTS_MIN: usize = 4;
 /// Maximum number of segments, however small they are.
 const SEGMENTS_MAX: usize = 256;
 /// Bytes of bookkeeping per event, which are added to the event's own size.
-const EVENT_BYTES: usize = size_of::<Event>() + size_of::<Outline>();
+const EVENT_BYTES: usize = size_of::<Event>() + size_of::<BufferedEvents>();
 /// A filter that accepts at most one in this many events finds them through the index by key.
-const SPARSE_SHARE: usize = 16;
+const SPARSE_DIVISOR: usize = 16;
 
 /// The cache of history, shared by the watches of all replicas of a node.
 pub struct WatchHistory {
@@ -53,7 +52,7 @@ pub struct WatchHistory {
     /// The most recently used one is at the back. The lock is held only for lookups.
     segments: Mutex<VecDeque<Arc<Segment>>>,
     /// The next ID for a replica that uses the cache.
-    next_owner: AtomicU64,
+    next_cache_id: AtomicU64,
     /// Limits the watches of the node that load large revisions at the same time.
     memory_slots: MemorySlots,
     /// The memory budget of large revisions in the buffers of live watches, one permit per byte.
@@ -75,7 +74,7 @@ impl WatchHistory {
         Arc::new(Self {
             bytes_max,
             segments: Mutex::default(),
-            next_owner: AtomicU64::new(0),
+            next_cache_id: AtomicU64::new(0),
             memory_slots: MemorySlots::default(),
             live_budget: Arc::new(Semaphore::new(bytes_max / 2)),
             bulk: Arc::new(Semaphore::new(1)),
@@ -91,11 +90,11 @@ impl WatchHistory {
         self.bytes_max / SEGMENTS_MIN
     }
 
-    /// Returns the segment of the replica `owner` that covers most of the history after `since`.
-    fn find(&self, owner: u64, epoch: RangeEpoch, since: Revision) -> Option<Arc<Segment>> {
+    /// Returns the segment of a replica that covers most of the history after `since`.
+    fn find(&self, cache_id: u64, epoch: RangeEpoch, since: Revision) -> Option<Arc<Segment>> {
         let mut segments = self.segments.lock();
         let covers = |segment: &Segment| {
-            (segment.owner, segment.epoch) == (owner, epoch)
+            (segment.cache_id, segment.epoch) == (cache_id, epoch)
                 && (segment.since <= since && since < segment.complete_to)
         };
         let candidates = segments.iter().enumerate().filter(|(_, segment)| covers(segment));
@@ -108,7 +107,7 @@ impl WatchHistory {
     fn insert(&self, segment: Arc<Segment>) {
         let mut segments = self.segments.lock();
         let is_within = |old: &Segment| {
-            old.owner == segment.owner
+            old.cache_id == segment.cache_id
                 && segment.since <= old.since
                 && old.complete_to <= segment.complete_to
         };
@@ -120,22 +119,22 @@ impl WatchHistory {
         }
     }
 
-    fn evict(&self, owner: u64) {
-        self.segments.lock().retain(|segment| segment.owner != owner);
+    fn evict(&self, cache_id: u64) {
+        self.segments.lock().retain(|segment| segment.cache_id != cache_id);
     }
 }
 
 /// The changes of the revisions after `since`, up to `complete_to`.
 struct Segment {
-    /// The ID of the replica that it belongs to.
-    owner: u64,
+    /// The ID that the cache has assigned to the replica.
+    cache_id: u64,
     /// The epoch of the range when it was read. A split increases the epoch, and changes which keys
     /// the range has.
     epoch: RangeEpoch,
     since: Revision,
     complete_to: Revision,
     /// The events of each revision, perhaps without their long values.
-    revisions: Vec<Outline>,
+    revisions: Vec<BufferedEvents>,
     /// Every event, sorted by key, as its indexes in `revisions` and in the events of
     /// that revision.
     by_key: Vec<(u32, u32)>,
@@ -146,34 +145,35 @@ struct Segment {
 
 /// Changes that match the filter of a watch, in order.
 pub(crate) struct Page {
-    pub(crate) revisions: Vec<Outline>,
+    pub(crate) revisions: Vec<BufferedEvents>,
     /// All of them up to this revision are included.
     pub(crate) complete_to: Revision,
 }
 
 impl Segment {
-    fn new(owner: u64, epoch: RangeEpoch, since: Revision, page: ChangesPage) -> Self {
+    fn new(cache_id: u64, epoch: RangeEpoch, since: Revision, page: ChangesPage) -> Self {
         let ChangesPage { revisions, complete_to } = page;
         let is_ordered = revisions.is_sorted_by(|a, b| a.revision < b.revision);
         assert!(is_ordered, "each revision is in one piece, in order");
-        let revisions: Vec<_> = revisions.into_iter().map(Outline::without_long_values).collect();
-        let events = (0..).zip(&revisions).map(|(at, outline)| (at, &outline.revision.events));
+        let revisions: Vec<_> =
+            revisions.into_iter().map(BufferedEvents::without_long_values).collect();
+        let events = (0..).zip(&revisions).map(|(at, buffered)| (at, &buffered.revision.events));
         let events = events.flat_map(|(at, list)| (0..).zip(list).map(move |(e, _)| (at, e)));
         let mut by_key: Vec<(u32, u32)> = events.collect();
         by_key.sort_by(|a, b| key_at(&revisions, *a).cmp(key_at(&revisions, *b)));
-        let bytes = revisions.iter().map(|outline| outline.revision.weight()).sum::<usize>();
+        let bytes = revisions.iter().map(|buffered| buffered.revision.weight()).sum::<usize>();
         let bytes = bytes + by_key.len() * EVENT_BYTES;
-        let has_runs = revisions.iter().any(|outline| outline.revision.has_runs());
-        Self { owner, epoch, since, complete_to, revisions, by_key, has_runs, bytes }
+        let has_runs = revisions.iter().any(|buffered| buffered.revision.has_runs());
+        Self { cache_id, epoch, since, complete_to, revisions, by_key, has_runs, bytes }
     }
 
     /// Returns the changes that `filter` accepts of the revisions after `since`: about `bytes_max`
     /// bytes, but at least one revision if there is one.
     fn page(&self, filter: &WatchFilter, since: Revision, bytes_max: usize) -> Page {
-        let first = self.revisions.partition_point(|outline| outline.revision.revision <= since);
+        let first = self.revisions.partition_point(|buffered| buffered.revision.revision <= since);
         let remaining = self.revisions.get(first..).unwrap_or_default();
         let matching = self.matching(filter);
-        if self.has_runs || matching.len() > self.by_key.len() / SPARSE_SHARE {
+        if self.has_runs || matching.len() > self.by_key.len() / SPARSE_DIVISOR {
             return self.fill(remaining.iter(), filter, bytes_max);
         }
         let mut indexes: Vec<usize> =
@@ -187,13 +187,13 @@ impl Segment {
 
     fn fill<'a>(
         &self,
-        candidates: impl Iterator<Item = &'a Outline>,
+        candidates: impl Iterator<Item = &'a BufferedEvents>,
         filter: &WatchFilter,
         bytes_max: usize,
     ) -> Page {
         let (mut revisions, mut bytes) = (Vec::new(), 0);
-        for outline in candidates {
-            let Some(selected) = outline.select(filter) else { continue };
+        for buffered in candidates {
+            let Some(selected) = buffered.select(filter) else { continue };
             bytes += selected.revision.weight();
             let complete_to = selected.revision.revision;
             revisions.push(selected.detached());
@@ -213,16 +213,16 @@ impl Segment {
     }
 }
 
-fn key_at(revisions: &[Outline], (revision, event): (u32, u32)) -> &[u8] {
+fn key_at(revisions: &[BufferedEvents], (revision, event): (u32, u32)) -> &[u8] {
     let found = revisions.get(revision as usize);
-    let found = found.and_then(|outline| outline.revision.events.get(event as usize));
+    let found = found.and_then(|buffered| buffered.revision.events.get(event as usize));
     found.map_or(&[], |event: &Event| event.entry.key.as_ref())
 }
 
 /// The access of one replica to the cache.
 pub struct ReplicaHistory {
     shared: Arc<WatchHistory>,
-    owner: u64,
+    cache_id: u64,
     /// Held while a segment is read, because the other watches usually find what they need in it.
     reading: tokio::sync::Mutex<()>,
     waiters: Mutex<Waiters>,
@@ -270,13 +270,13 @@ impl Drop for Waiter<'_> {
 impl ReplicaHistory {
     /// Registers a replica with the cache `shared`.
     pub fn new(shared: Arc<WatchHistory>) -> Self {
-        let owner = shared.next_owner.fetch_add(1, Ordering::Relaxed);
-        Self { shared, owner, reading: tokio::sync::Mutex::new(()), waiters: Mutex::default() }
+        let cache_id = shared.next_cache_id.fetch_add(1, Ordering::Relaxed);
+        Self { shared, cache_id, reading: tokio::sync::Mutex::new(()), waiters: Mutex::default() }
     }
 
     /// Evicts the segments of this replica, because no watch is behind any more.
     pub(crate) fn evict(&self) {
-        self.shared.evict(self.owner);
+        self.shared.evict(self.cache_id);
     }
 
     /// Returns the slots that limit how many watches load a large revision at the same time.
@@ -358,7 +358,7 @@ impl ReplicaHistory {
         if since.0 + 1 < oldest.0 && !holdfast_env::defect!(WATCH_LOSES_COMPACTED) {
             return Err(WatchError::Compacted { oldest });
         }
-        Ok(self.shared.find(self.owner, epoch_of(reader), since))
+        Ok(self.shared.find(self.cache_id, epoch_of(reader), since))
     }
 
     /// Reads a segment of the history after `since`.
@@ -389,7 +389,7 @@ impl ReplicaHistory {
         let range = reader.range_config().map(|config| tracing::field::display(config.range));
         let reader = reader.clone();
         let shared = self.shared.clone();
-        let owner = self.owner;
+        let cache_id = self.cache_id;
         let read = move || {
             let epoch = epoch_of(&reader);
             let upto = reader.point().revision;
@@ -401,7 +401,7 @@ impl ReplicaHistory {
             if bulk.is_none() && since < upto && page.complete_to == since {
                 return Ok(None);
             }
-            let segment = Arc::new(Segment::new(owner, epoch, since, page));
+            let segment = Arc::new(Segment::new(cache_id, epoch, since, page));
             shared.insert(segment.clone());
             Ok::<_, holdfast_kv::Error>(Some(segment))
         };

@@ -18,17 +18,17 @@
 //!   never delivers only half of a revision.
 //! * A watch that is not polled, because its client does not read, blocks no other one.
 
+mod buffered_events;
 mod error;
 mod filter;
 mod history;
 mod hub;
 mod memory_slots;
-mod outline;
 mod shared;
 
+pub use buffered_events::HELD_IN_PLACE_BYTES;
 pub use error::WatchError;
 pub use filter::WatchFilter;
 pub use history::{ReplicaHistory, WatchHistory};
 pub use hub::{Hub, HubItem, LockWaiter, WatchLimits, WatchStream};
 pub use memory_slots::MemorySlots;
-pub use outline::HELD_IN_PLACE_BYTES;

@@ -6,9 +6,8 @@
 //!
 //! Unlike a channel, it allocates no slots before the first event: most watches are idle.
 //!
-//! A `Share` is the events of one revision, which all watches reference without copying, and the
-//! bytes that they count for in this buffer. `Pending` is an item in the buffer: such a revision,
-//! or a progress report.
+//! Each item in the buffer is a progress report, or a reference to the events of one revision,
+//! which all watches share without copying.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,9 +18,9 @@ use holdfast_env::lock::{Mutex, MutexGuard};
 use holdfast_kv::ReadPoint;
 use holdfast_model::Revision;
 
-use super::{HubItem, Pending};
+use super::{BufferedItem, HubItem};
 use crate::filter::WatchFilter;
-use crate::shared::Share;
+use crate::shared::RevisionRef;
 
 /// Items that may wait in one buffer, in addition to the bound in bytes.
 const ITEMS_MAX: usize = 4_096;
@@ -47,7 +46,7 @@ pub(super) struct Feed {
 #[derive(Default)]
 struct Buffer {
     /// Revisions and progress reports that the watch has not taken yet.
-    items: VecDeque<Pending>,
+    items: VecDeque<BufferedItem>,
     bytes: usize,
     waker: Option<Waker>,
     /// Set when the feed is closed: everything up to this revision has been added.
@@ -64,13 +63,12 @@ impl Feed {
         Arc::new(Self { id, filter, from, buffer: Mutex::default(), items_total })
     }
 
-    /// Adds this watch's `share` of a revision, unless the buffer is full or has more than
-    /// `bytes_max` bytes already. Returns whether it did. A buffer without events accepts any
-    /// revision.
+    /// Adds a revision, unless the buffer is full or has more than `bytes_max` bytes already.
+    /// Returns whether it did. A buffer without events accepts any revision.
     ///
     /// The size of the new revision does not count. Otherwise a deletion of many keys would close
     /// every feed that is not empty, and each of those watches would read the revision again.
-    pub(super) fn offer(&self, share: Share, bytes_max: usize) -> bool {
+    pub(super) fn try_push(&self, revision_ref: RevisionRef, bytes_max: usize) -> bool {
         let mut buffer = self.buffer.lock();
         assert!(buffer.complete_to.is_none(), "no revision follows a gap in a feed");
         let is_full = buffer.bytes > bytes_max
@@ -79,21 +77,21 @@ impl Feed {
         if is_full && buffer.bytes != 0 {
             return false;
         }
-        buffer.bytes += share.bytes;
-        self.push(buffer, Pending::Shared(share.revision, share.bytes));
+        buffer.bytes += revision_ref.bytes;
+        self.push(buffer, BufferedItem::Shared(revision_ref.revision, revision_ref.bytes));
         true
     }
 
     /// Adds a progress report (everything up to `point` was delivered), or updates one that no
     /// event follows. Returns false if the feed is closed.
-    pub(super) fn report(&self, point: ReadPoint) -> bool {
+    pub(super) fn push_progress(&self, point: ReadPoint) -> bool {
         let mut buffer = self.buffer.lock();
         if buffer.complete_to.is_some() {
             return false;
         }
         match buffer.items.back_mut() {
-            Some(Pending::Item(HubItem::Progress(last))) => *last = point,
-            _ => self.push(buffer, Pending::Item(HubItem::Progress(point))),
+            Some(BufferedItem::Item(HubItem::Progress(last))) => *last = point,
+            _ => self.push(buffer, BufferedItem::Item(HubItem::Progress(point))),
         }
         true
     }
@@ -109,11 +107,11 @@ impl Feed {
     ///
     /// # Errors
     /// The feed is closed, and everything up to the returned revision has been taken.
-    pub(super) fn poll_take(&self, context: &Context<'_>) -> Poll<Result<Pending, Revision>> {
+    pub(super) fn poll_take(&self, context: &Context<'_>) -> Poll<Result<BufferedItem, Revision>> {
         let mut buffer = self.buffer.lock();
         if let Some(pending) = buffer.items.pop_front() {
             self.items_total.fetch_sub(1, Ordering::Relaxed);
-            if let Pending::Shared(_, bytes) = &pending {
+            if let BufferedItem::Shared(_, bytes) = &pending {
                 buffer.bytes -= bytes;
             }
             return Poll::Ready(Ok(pending));
@@ -133,7 +131,7 @@ impl Feed {
         buffer.items.is_empty().then(|| buffer.complete_to.unwrap_or(published))
     }
 
-    fn push(&self, mut buffer: MutexGuard<'_, Buffer>, pending: Pending) {
+    fn push(&self, mut buffer: MutexGuard<'_, Buffer>, pending: BufferedItem) {
         self.items_total.fetch_add(1, Ordering::Relaxed);
         buffer.items.push_back(pending);
         wake(buffer);

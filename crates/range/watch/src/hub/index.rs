@@ -19,18 +19,18 @@ const RIGHT: usize = 1;
 
 /// A set of feeds. Inserting and removing one take logarithmic time.
 #[derive(Default)]
-pub(super) struct Index(Option<Box<Node>>);
+pub(super) struct IntervalTree(Option<Box<Node>>);
 
 struct Node {
     feed: Arc<Feed>,
     /// The filter in this subtree whose interval ends last.
-    furthest: Arc<WatchFilter>,
-    children: [Index; 2],
+    last_ending: Arc<WatchFilter>,
+    children: [IntervalTree; 2],
     height: u8,
     count: usize,
 }
 
-impl Index {
+impl IntervalTree {
     /// Returns the number of feeds.
     pub(super) fn count(&self) -> usize {
         self.0.as_ref().map_or(0, |node| node.count)
@@ -38,8 +38,9 @@ impl Index {
 
     pub(super) fn insert(&mut self, feed: Arc<Feed>) {
         let Some(node) = &mut self.0 else {
-            let furthest = feed.filter.clone();
-            let node = Node { feed, furthest, children: Default::default(), height: 1, count: 1 };
+            let last_ending = feed.filter.clone();
+            let node =
+                Node { feed, last_ending, children: Default::default(), height: 1, count: 1 };
             self.0 = Some(Box::new(node));
             return;
         };
@@ -66,7 +67,7 @@ impl Index {
     /// most one path from the root for each key and for each feed that is found.
     pub(super) fn find<'a>(&'a self, keys: &[&[u8]], found: &mut Vec<&'a Arc<Feed>>) {
         let Some(node) = &self.0 else { return };
-        let keys = &keys[..keys.partition_point(|key| !node.furthest.is_after(key))];
+        let keys = &keys[..keys.partition_point(|key| !node.last_ending.is_after(key))];
         if keys.is_empty() {
             return;
         }
@@ -114,7 +115,7 @@ impl Index {
     fn rebalance(&mut self) {
         let Some(node) = &mut self.0 else { return };
         let Some(side) = [LEFT, RIGHT].into_iter().find(|side| node.excess(*side) > 1) else {
-            return node.summarize();
+            return node.update_aggregates();
         };
         let higher = &mut node.children[side];
         if higher.0.as_ref().is_some_and(|child| child.excess(1 - side) > 0) {
@@ -128,9 +129,9 @@ impl Index {
         let Some(root) = &mut self.0 else { return };
         let Some(mut child) = root.children[side].0.take() else { return };
         root.children[side].0 = child.children[1 - side].0.take();
-        root.summarize();
+        root.update_aggregates();
         child.children[1 - side].0 = self.0.take();
-        child.summarize();
+        child.update_aggregates();
         self.0 = Some(child);
     }
 }
@@ -142,17 +143,17 @@ impl Node {
     }
 
     /// Computes the fields that describe the whole subtree.
-    fn summarize(&mut self) {
+    fn update_aggregates(&mut self) {
         let [left, right] = &self.children;
         self.height = 1 + left.height().max(right.height());
         self.count = 1 + left.count() + right.count();
-        let mut furthest = &self.feed.filter;
+        let mut last_ending = &self.feed.filter;
         for child in left.0.iter().chain(&right.0) {
-            if end_of(&child.furthest) > end_of(furthest) {
-                furthest = &child.furthest;
+            if end_of(&child.last_ending) > end_of(last_ending) {
+                last_ending = &child.last_ending;
             }
         }
-        self.furthest = furthest.clone();
+        self.last_ending = last_ending.clone();
     }
 }
 
@@ -186,13 +187,13 @@ mod tests {
     }
 
     /// Checks the properties on which the cost of a search depends.
-    fn assert_balanced_and_tight(index: &Index) {
+    fn assert_balanced_and_tight(index: &IntervalTree) {
         let Some(node) = &index.0 else { return };
         let [left, right] = &node.children;
         assert!(left.height().abs_diff(right.height()) <= 1);
         assert_eq!(node.height, 1 + left.height().max(right.height()));
-        let ends = left.0.iter().chain(&right.0).map(|child| end_of(&child.furthest));
-        assert_eq!(end_of(&node.furthest), ends.fold(end_of(&node.feed.filter), Ord::max));
+        let ends = left.0.iter().chain(&right.0).map(|child| end_of(&child.last_ending));
+        assert_eq!(end_of(&node.last_ending), ends.fold(end_of(&node.feed.filter), Ord::max));
         node.children.iter().for_each(assert_balanced_and_tight);
     }
 
@@ -209,7 +210,7 @@ mod tests {
             1..20 => Bound::Included(key(number)),
             _ => Bound::Excluded(key(number)),
         };
-        let (mut index, mut all) = (Index::default(), Vec::<Arc<Feed>>::new());
+        let (mut index, mut all) = (IntervalTree::default(), Vec::<Arc<Feed>>::new());
         for id in 0..3_000 {
             if below(400) < all.len() {
                 let removed = all.remove(below(all.len()));

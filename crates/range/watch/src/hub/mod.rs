@@ -40,11 +40,11 @@ use holdfast_env::lock::Mutex;
 use holdfast_kv::{Event, LockGrant, ReadPoint, RevisionEvents};
 use holdfast_model::Revision;
 
+use crate::buffered_events::BufferedEvents;
 use crate::error::WatchError;
 use crate::history::ReplicaHistory;
-use crate::outline::Outline;
-use crate::shared::{ByKey, SharedRevision};
-use index::Index;
+use crate::shared::{EventsByKey, SharedRevision};
+use index::IntervalTree;
 use lock_waiters::LockWaiters;
 
 pub use lock_waiters::LockWaiter;
@@ -71,11 +71,11 @@ pub enum HubItem {
 
 /// An item that waits to be delivered.
 #[derive(Clone)]
-enum Pending {
+enum BufferedItem {
     /// A revision with some matching events, and the bytes that it counts for in the buffer.
     Shared(Arc<SharedRevision>, usize),
     /// The matching events of a revision from history, perhaps without their long values.
-    Past(Outline),
+    FromHistory(BufferedEvents),
     Item(HubItem),
 }
 
@@ -106,7 +106,7 @@ pub struct WatchLimits {
 #[derive(Default)]
 struct HubState {
     /// The feeds of the live watches, in an interval tree by key.
-    live: Index,
+    live: IntervalTree,
     next_id: u64,
     watches: usize,
     /// Everything up to here was published.
@@ -176,15 +176,16 @@ impl Hub {
         let previous = interested.iter().any(|feed| feed.filter.previous);
         let budget = self.history.live_budget();
         let revision = SharedRevision::detached(number, events, previous, &self.buffered, budget);
-        let by_key = ByKey::new(&revision);
+        let by_key = EventsByKey::new(&revision);
         let mut reached = 0;
         let mut full = Vec::new();
         for feed in interested {
-            let share = if has_runs { Some(revision.whole()) } else { by_key.share(&feed.filter) };
-            let Some(share) = share else { continue };
+            let revision_ref =
+                if has_runs { Some(revision.whole()) } else { by_key.select(&feed.filter) };
+            let Some(revision_ref) = revision_ref else { continue };
             // The total already includes the shared copy.
             let fits = self.buffered_bytes() <= self.limits.total_bytes_max;
-            if feed.offer(share, if fits { self.limits.buffer_bytes_max } else { 0 }) {
+            if feed.try_push(revision_ref, if fits { self.limits.buffer_bytes_max } else { 0 }) {
                 reached += 1;
             } else if !defect!(WATCH_LOSES_WHEN_FULL) {
                 // `defect!` is true only if a test enables a seeded bug, in which events are

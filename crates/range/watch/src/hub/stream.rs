@@ -23,11 +23,11 @@ use holdfast_model::{RangeEpoch, Revision};
 use holdfast_runtime::{BoxFuture, Pool};
 
 use super::feed::Feed;
-use super::{Hub, HubItem, HubState, Pending};
+use super::{BufferedItem, Hub, HubItem, HubState};
+use crate::buffered_events::{BufferedEvents, fill_previous};
 use crate::error::WatchError;
 use crate::filter::WatchFilter;
 use crate::history::ReplicaHistory;
-use crate::outline::{Outline, fill_previous};
 
 /// Bounds on the size of one page of history, bytes. Within them, a watch gets an equal share of
 /// the memory for all watches.
@@ -41,22 +41,22 @@ const INLINE_FILTER_EVENTS_MAX: usize = 1_000;
 
 enum Mode {
     /// Reading past revisions.
-    History(History),
+    History(HistoryPage),
     Live(Arc<Feed>),
 }
 
 /// A page of history: the revisions that were read and not delivered yet, and the last one that it
 /// covers.
 #[derive(Default)]
-struct History {
+struct HistoryPage {
     /// The events of each, perhaps without their long values.
-    revisions: VecDeque<Outline>,
+    revisions: VecDeque<BufferedEvents>,
     complete_to: Revision,
 }
 
 /// Reads what one watch needs from the storage engine.
 #[derive(Clone)]
-struct Source {
+struct StorageReader {
     history: Arc<ReplicaHistory>,
     /// Fails every read once the range has split.
     reader: Reader,
@@ -65,9 +65,9 @@ struct Source {
 }
 
 /// The result of a read.
-enum Read {
+enum ReadResult {
     /// The next page of history.
-    Past(History),
+    FromHistory(HistoryPage),
     /// The next item; `None` if no event of the buffered revision matches.
     Item(Option<HubItem>),
 }
@@ -75,13 +75,13 @@ enum Read {
 /// One watch. Dropping it ends it.
 pub struct WatchStream {
     hub: Arc<Hub>,
-    source: Source,
+    source: StorageReader,
     /// First revision not delivered yet.
     next: Revision,
     mode: Mode,
     /// The read in progress for the next item. It is stored here for cancel safety, because the
     /// caller may drop the future of `next` at any time.
-    reading: Option<BoxFuture<'static, Result<Read, WatchError>>>,
+    reading: Option<BoxFuture<'static, Result<ReadResult, WatchError>>>,
     /// Whether progress was requested while history was read.
     progress: bool,
     ended: bool,
@@ -121,8 +121,8 @@ impl Hub {
         // Register at once. After the next write, the watch would have to read history first.
         let feed = self.go_live(&mut state, &filter, next, false);
         drop(state);
-        let mode = feed.map_or_else(|| Mode::History(History::default()), Mode::Live);
-        let source = Source { history: self.history.clone(), reader, pool, filter };
+        let mode = feed.map_or_else(|| Mode::History(HistoryPage::default()), Mode::Live);
+        let source = StorageReader { history: self.history.clone(), reader, pool, filter };
         let hub = self.clone();
         let (progress, ended) = (false, false);
         Ok(WatchStream { hub, source, next, mode, reading: None, progress, ended })
@@ -143,7 +143,7 @@ impl Hub {
         let feed = Feed::new(state.next_id, filter.clone(), next, self.items.clone());
         state.next_id += 1;
         if progress {
-            feed.report(state.point);
+            feed.push_progress(state.point);
         }
         state.live.insert(feed.clone());
         assert!(state.live.count() <= state.watches, "every buffer belongs to a counted watch");
@@ -156,7 +156,7 @@ impl Hub {
 
     /// Returns the first revision that was not published to a live watch; 0 if something waits in
     /// its buffer.
-    fn next_of(&self, feed: &Feed) -> Revision {
+    fn next_revision_of(&self, feed: &Feed) -> Revision {
         // While it is locked, nothing is added to the buffer.
         let state = self.state.lock();
         Revision(feed.taken_to(state.point.revision).map_or(0, |taken| taken.0 + 1))
@@ -171,7 +171,7 @@ impl Hub {
     fn progress(&self, feed: &Feed) -> bool {
         // While it is locked, no later event can get ahead of the report.
         let state = self.state.lock();
-        feed.report(state.point)
+        feed.push_progress(state.point)
     }
 }
 
@@ -258,7 +258,7 @@ impl WatchStream {
     pub fn resume(&self) -> Revision {
         match &self.mode {
             Mode::Live(feed) if self.reading.is_none() && !self.ended => {
-                self.next.max(self.hub.next_of(feed))
+                self.next.max(self.hub.next_revision_of(feed))
             }
             _ => self.next,
         }
@@ -271,12 +271,14 @@ impl WatchStream {
                 self.reading = None;
                 match read {
                     // It may contain imported versions, which are not events.
-                    Ok(Read::Past(_)) if self.source.reader.is_suspended() => {
+                    Ok(ReadResult::FromHistory(_)) if self.source.reader.is_suspended() => {
                         return Poll::Ready(Some(self.end(WatchError::Suspended)));
                     }
-                    Ok(Read::Past(history)) => self.mode = Mode::History(history),
-                    Ok(Read::Item(None)) => {}
-                    Ok(Read::Item(Some(item))) => return Poll::Ready(Some(self.delivered(item))),
+                    Ok(ReadResult::FromHistory(history)) => self.mode = Mode::History(history),
+                    Ok(ReadResult::Item(None)) => {}
+                    Ok(ReadResult::Item(Some(item))) => {
+                        return Poll::Ready(Some(self.delivered(item)));
+                    }
                     Err(reason) => return Poll::Ready(Some(self.end(reason))),
                 }
             }
@@ -301,12 +303,12 @@ impl WatchStream {
                         if defect!(WATCH_REPLAYS_AFTER_SNAPSHOT) {
                             self.next = self.source.filter.from.unwrap_or(Revision(1));
                         }
-                        self.mode = Mode::History(History::default());
+                        self.mode = Mode::History(HistoryPage::default());
                         continue;
                     }
                 },
                 Mode::History(history) => match history.revisions.pop_front() {
-                    Some(outline) => Pending::Past(outline),
+                    Some(buffered) => BufferedItem::FromHistory(buffered),
                     None => {
                         self.next = self.next.max(Revision(history.complete_to.0 + 1));
                         match self.advance() {
@@ -375,17 +377,17 @@ impl WatchStream {
 
     /// Returns the item to deliver. Returns `None` if no event matches, or if it has started a read
     /// in `reading`.
-    fn resolve(&mut self, pending: Pending) -> Option<HubItem> {
+    fn resolve(&mut self, pending: BufferedItem) -> Option<HubItem> {
         let filter = &self.source.filter;
         let matching = match &pending {
-            Pending::Item(item) => return Some(item.clone()),
-            Pending::Past(outline) => Some(outline.clone()),
-            Pending::Shared(revision, _) => {
-                let outline = revision.outline();
-                if outline.revision.events.len() > INLINE_FILTER_EVENTS_MAX {
+            BufferedItem::Item(item) => return Some(item.clone()),
+            BufferedItem::FromHistory(buffered) => Some(buffered.clone()),
+            BufferedItem::Shared(revision, _) => {
+                let buffered = revision.buffered();
+                if buffered.revision.events.len() > INLINE_FILTER_EVENTS_MAX {
                     None
                 } else {
-                    Some(outline.select(filter)?)
+                    Some(buffered.select(filter)?)
                 }
             }
         };
@@ -404,12 +406,12 @@ impl WatchStream {
     }
 }
 
-impl Pending {
+impl BufferedItem {
     /// Returns the revision whose events wait; 0 for other items.
     fn revision(&self) -> Revision {
         match self {
-            Self::Shared(revision, _) => revision.outline().revision.revision,
-            Self::Past(outline) => outline.revision.revision,
+            Self::Shared(revision, _) => revision.buffered().revision.revision,
+            Self::FromHistory(buffered) => buffered.revision.revision,
             Self::Item(_) => Revision(0),
         }
     }
@@ -421,43 +423,47 @@ impl Pending {
         filter: &WatchFilter,
     ) -> holdfast_kv::Result<Option<RevisionEvents>> {
         let matching = match self {
-            Self::Shared(revision, _) => revision.outline().select(filter),
-            Self::Past(outline) => Some(outline.clone()),
+            Self::Shared(revision, _) => revision.buffered().select(filter),
+            Self::FromHistory(buffered) => Some(buffered.clone()),
             Self::Item(_) => None,
         };
-        matching.map(|outline| outline.read(reader, filter)).transpose()
+        matching.map(|buffered| buffered.read(reader, filter)).transpose()
     }
 }
 
-impl Source {
+impl StorageReader {
     /// Reads the next page of history, about `bytes_max` bytes after `since`.
-    async fn history_after(self, since: Revision, bytes_max: usize) -> Result<Read, WatchError> {
+    async fn history_after(
+        self,
+        since: Revision,
+        bytes_max: usize,
+    ) -> Result<ReadResult, WatchError> {
         let source = (&self.reader, &self.pool);
         let page = self.history.page(source, &self.filter, since, bytes_max).await?;
         let revisions = page.revisions.into();
         let complete_to = page.complete_to;
-        Ok(Read::Past(History { revisions, complete_to }))
+        Ok(ReadResult::FromHistory(HistoryPage { revisions, complete_to }))
     }
 
     /// Reads what is missing of a buffered revision. `events` are the matching ones, if they lack
     /// at most their previous versions.
     async fn item(
         self,
-        pending: Pending,
+        pending: BufferedItem,
         events: Option<RevisionEvents>,
         next: Revision,
-    ) -> Result<Read, WatchError> {
+    ) -> Result<ReadResult, WatchError> {
         if let Some(events) = events
-            && let Some(events) = self.with_small_previous(events).await?
+            && let Some(events) = self.load_previous_if_small(events).await?
         {
-            return Ok(Read::Item(Some(HubItem::Events(events))));
+            return Ok(ReadResult::Item(Some(HubItem::Events(events))));
         }
-        self.in_memory_slot(&pending, next).await.map(Read::Item)
+        self.read_in_memory_slot(&pending, next).await.map(ReadResult::Item)
     }
 
     /// Adds the previous versions. Returns `None` if they are large, so that they are not kept in
     /// memory while the watch waits for a slot.
-    async fn with_small_previous(
+    async fn load_previous_if_small(
         &self,
         events: RevisionEvents,
     ) -> Result<Option<RevisionEvents>, WatchError> {
@@ -475,9 +481,9 @@ impl Source {
 
     /// Reads a revision that takes much memory. Without slots, all watches would make their copies
     /// long before they can be sent.
-    async fn in_memory_slot(
+    async fn read_in_memory_slot(
         &self,
-        pending: &Pending,
+        pending: &BufferedItem,
         next: Revision,
     ) -> Result<Option<HubItem>, WatchError> {
         let read = || {

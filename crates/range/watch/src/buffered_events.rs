@@ -1,13 +1,12 @@
 //! The buffered form of a revision's events, which may omit long values.
 //!
 //! A client can stall for any time, and each of thousands of watches may buffer a revision of 16
-//! MiB. But all that data is also in the storage engine. So a large revision is buffered as an
-//! *outline* with only its keys and its short values, unless it is new and fits into the node's
-//! memory budget. The omitted values are read when the watch can deliver them.
+//! MiB. But all that data is also in the storage engine. So a large revision is buffered with only
+//! its keys and its short values, unless it is new and fits into the node's memory budget. The
+//! omitted values are read when the watch can deliver them.
 //!
 //! A *run* is a bulk deletion, packed into one event with a list of keys. A watch can ask for the
 //! *previous* version of each changed key. `Previous::OnDemand` means that it is not loaded yet.
-//! `Error::Unsettled` means that the state has changed during a read, which can be retried.
 //!
 //! Owns: which parts of a revision are buffered, and reading the rest.
 //! Must never know: the watches for which the events are buffered.
@@ -25,20 +24,20 @@ use crate::filter::WatchFilter;
 pub const HELD_IN_PLACE_BYTES: usize = 512 << 10;
 /// A revision of this size or more is large.
 const LARGE_BYTES: usize = HELD_IN_PLACE_BYTES;
-/// Longest value in an outline, bytes.
+/// Longest value that is never omitted, bytes.
 const SHORT_BYTES_MAX: usize = 4 << 10;
 /// Maximum size of the previous versions in the events of one revision, bytes: that of a response.
 const PREVIOUS_BYTES_MAX: usize = holdfast_model::limits::REQUEST_BYTES_MAX;
 
 /// The events of a revision, perhaps without their long values.
 #[derive(Clone, Debug)]
-pub(crate) struct Outline {
+pub(crate) struct BufferedEvents {
     pub(crate) revision: RevisionEvents,
-    /// Whether long values were left out; [`Outline::read`] returns them.
+    /// Whether long values were left out; [`BufferedEvents::read`] returns them.
     is_partial: bool,
 }
 
-impl Outline {
+impl BufferedEvents {
     /// Copies a whole revision, so that it does not keep the buffers of its log entry in memory.
     pub(crate) fn copy(revision: Revision, events: &[Event]) -> Self {
         Self { revision: detached(revision, events), is_partial: false }
@@ -55,7 +54,7 @@ impl Outline {
         Self { revision, is_partial }
     }
 
-    /// Returns an outline with some of the events of this one.
+    /// Returns the same revision with only some of its events.
     pub(crate) fn of(&self, events: Vec<Event>) -> Self {
         let is_partial = self.is_partial && events.iter().any(may_lack_value);
         Self { revision: RevisionEvents { revision: self.revision.revision, events }, is_partial }
@@ -237,10 +236,11 @@ mod tests {
         let entry = |bytes| Entry { value: vec![7; bytes].into(), ..Entry::default() };
         let filter = WatchFilter::key(Bytes::new());
         let medium = put(entry(LARGE_BYTES / 2), Previous::Loaded(None));
-        let outline = Outline::without_long_values(medium.clone());
-        assert!(outline.is_complete(&filter) && outline.revision == medium);
-        let outline = Outline::without_long_values(put(entry(LARGE_BYTES), Previous::Loaded(None)));
-        assert!(!outline.is_complete(&filter) && outline.revision.weight() < 1_000);
-        assert!(outline.select(&filter).is_some_and(|select| select.is_partial()));
+        let buffered = BufferedEvents::without_long_values(medium.clone());
+        assert!(buffered.is_complete(&filter) && buffered.revision == medium);
+        let buffered =
+            BufferedEvents::without_long_values(put(entry(LARGE_BYTES), Previous::Loaded(None)));
+        assert!(!buffered.is_complete(&filter) && buffered.revision.weight() < 1_000);
+        assert!(buffered.select(&filter).is_some_and(|select| select.is_partial()));
     }
 }
