@@ -53,7 +53,7 @@ pub const SESSIONS_PER_RANGE_MAX: usize = 100_000;
 /// Maximum number of unacknowledged writes of one session in one range.
 pub const SESSION_UNANSWERED_MAX: usize = 1_024;
 /// Maximum size of one result that a session stores, bytes.
-pub const SESSION_ANSWER_BYTES_MAX: usize = 1_024;
+pub const SESSION_RESULT_BYTES_MAX: usize = 1_024;
 /// An idle session expires after this time, by the range's replicated clock.
 pub const SESSION_IDLE_MAX: Duration = Duration::from_secs(15 * 60);
 /// Maximum number of ranges of one keyspace at creation.
