@@ -7,15 +7,14 @@
 //! 2 into 3 and 3. Chains of trades balance the totals. Each chain lowers the sum of their squares,
 //! so the search terminates.
 //!
-//! A `Placement` lists the nodes of each range, and a `Layout` assigns the leaders of one keyspace.
-//! Nodes and keyspaces are given by their indexes.
+//! A `Placement` lists the nodes of each range. Nodes and keyspaces are given by their indexes.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use holdfast_model::{KeyspaceId, NodeId, RangeId};
 
-use crate::leaders::{Layout, Transfer};
+use crate::leaders::{LeaderAssignment, Transfer};
 use crate::{Placement, leaders};
 
 /// The keyspace of each range. All ranges that are missing count as one more keyspace.
@@ -42,21 +41,22 @@ pub fn leaders_by_keyspace(
         nodes.sort_by_key(|node| *node != leader);
         by_keyspace.entry(keyspaces.get(&range)).or_default().insert(range, nodes);
     }
-    let mut layouts =
-        Vec::from_iter(by_keyspace.values().map(|ranges| Layout::preferred(ranges, healthy)));
-    layouts.iter_mut().for_each(Layout::even_out);
-    while let Some(chain) = next_chain(&layouts, healthy.len()) {
+    let mut assignments = Vec::from_iter(
+        by_keyspace.values().map(|ranges| LeaderAssignment::preferred(ranges, healthy)),
+    );
+    assignments.iter_mut().for_each(LeaderAssignment::balance);
+    while let Some(chain) = next_chain(&assignments, healthy.len()) {
         for trade in chain {
-            trade.transfers.into_iter().for_each(|step| layouts[trade.keyspace].apply(step));
+            trade.transfers.into_iter().for_each(|step| assignments[trade.keyspace].apply(step));
         }
     }
-    layouts.iter().flat_map(Layout::leaders).collect()
+    assignments.iter().flat_map(LeaderAssignment::leaders).collect()
 }
 
 /// Returns a shortest chain from a node to one that leads at least two ranges less. Its trades
 /// share no range, or there would be a shorter one.
-fn next_chain(layouts: &[Layout], nodes: usize) -> Option<Vec<Trade>> {
-    let total = |node| layouts.iter().map(|layout| layout.load(node)).sum();
+fn next_chain(assignments: &[LeaderAssignment], nodes: usize) -> Option<Vec<Trade>> {
+    let total = |node| assignments.iter().map(|assignment| assignment.load(node)).sum();
     let totals: Vec<usize> = (0..nodes).map(total).collect();
     let least = totals.iter().min()?;
     let mut starts: Vec<usize> = (0..nodes).filter(|node| totals[*node] >= least + 2).collect();
@@ -68,7 +68,7 @@ fn next_chain(layouts: &[Layout], nodes: usize) -> Option<Vec<Trade>> {
         let mut reached: Vec<Option<Trade>> = vec![None; nodes];
         let mut queue = VecDeque::from_iter(seen.insert(start).then_some(start));
         while let Some(from) = queue.pop_front() {
-            for (to, trade) in trades(layouts, from).filter(|(to, _)| seen.insert(*to)) {
+            for (to, trade) in trades(assignments, from).filter(|(to, _)| seen.insert(*to)) {
                 if totals[to] + 2 <= totals[start] {
                     let before = |trade: &Trade| reached[trade.from].take();
                     return Some(std::iter::successors(Some(trade), before).collect());
@@ -82,9 +82,9 @@ fn next_chain(layouts: &[Layout], nodes: usize) -> Option<Vec<Trade>> {
 }
 
 /// Returns the trades of the node `from`, each with the node that gains a leadership.
-fn trades(layouts: &[Layout], from: usize) -> impl Iterator<Item = (usize, Trade)> {
-    layouts.iter().enumerate().flat_map(move |(keyspace, layout)| {
-        let paths = layout.paths_to_less_loaded(from, 1, usize::MAX).into_iter();
+fn trades(assignments: &[LeaderAssignment], from: usize) -> impl Iterator<Item = (usize, Trade)> {
+    assignments.iter().enumerate().flat_map(move |(keyspace, assignment)| {
+        let paths = assignment.paths_to_less_loaded(from, 1, usize::MAX).into_iter();
         paths.map(move |(to, transfers)| (to, Trade { from, keyspace, transfers }))
     })
 }

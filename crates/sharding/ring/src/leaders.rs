@@ -25,21 +25,21 @@ const CYCLES_MAX: usize = 4_096;
 /// Cost: proportional to the number of replicas times the number of leaderships that must leave
 /// their preferred node; a few milliseconds for thousands of ranges.
 pub fn leaders(placement: &Placement, healthy: &BTreeSet<NodeId>) -> BTreeMap<RangeId, NodeId> {
-    let mut layout = Layout::preferred(placement, healthy);
-    layout.even_out();
-    layout.prefer();
-    layout.leaders().collect()
+    let mut assignment = LeaderAssignment::preferred(placement, healthy);
+    assignment.balance();
+    assignment.restore_preferences();
+    assignment.leaders().collect()
 }
 
 /// A range with the nodes that can lead it, most preferred first.
 struct Candidates {
     id: RangeId,
-    /// Indexes into `Layout::nodes`; never empty.
+    /// Indexes into `LeaderAssignment::nodes`; never empty.
     candidates: Vec<usize>,
 }
 
 /// The leaders of some ranges. Nodes are given by their index among the healthy ones.
-pub(crate) struct Layout {
+pub(crate) struct LeaderAssignment {
     nodes: Vec<NodeId>,
     ranges: Vec<Candidates>,
     /// By range: the index of the candidate that leads.
@@ -55,7 +55,7 @@ pub(crate) struct Transfer {
     candidate: usize,
 }
 
-impl Layout {
+impl LeaderAssignment {
     pub fn preferred(placement: &Placement, healthy: &BTreeSet<NodeId>) -> Self {
         let nodes: Vec<NodeId> = healthy.iter().copied().collect();
         let mut led = vec![BTreeSet::new(); nodes.len()];
@@ -107,7 +107,7 @@ impl Layout {
     }
 
     /// Evens out the loads. Every path followed lowers the sum of squared loads, so the loop ends.
-    pub fn even_out(&mut self) {
+    pub fn balance(&mut self) {
         loop {
             let mut by_load: Vec<usize> = (0..self.nodes.len()).collect();
             by_load.sort_by_key(|node| std::cmp::Reverse(self.led[*node].len()));
@@ -168,7 +168,7 @@ impl Layout {
         i64::from(step.candidate != 0) - i64::from(self.leader[step.range] != 0)
     }
 
-    fn prefer(&mut self) {
+    fn restore_preferences(&mut self) {
         for _ in 0..CYCLES_MAX {
             match self.improving_cycle() {
                 Some(cycle) => cycle.into_iter().for_each(|step| self.apply(step)),

@@ -41,8 +41,8 @@ pub struct Zone {
     pub nodes: u64,
 }
 
-/// Returns the share of each zone in units of 1 / [`REPLICA`], if each range has as many replicas
-/// as `wanted`, or one on every node. Rounding may add or take one unit.
+/// Returns the share of each zone in units of 1 / [`MILLI_PER_REPLICA`], if each range has as many
+/// replicas as `wanted`, or one on every node. Rounding may add or take one unit.
 ///
 /// Shares follow the weights, as far as the replicas of each range stay spread evenly: of five
 /// replicas in three zones, each zone has one or two.
