@@ -2,9 +2,9 @@
 //! this crate that serve them.
 //!
 //! A *cut* is one revision of each range (shard), which together form a consistent state for a
-//! backup or a scan. A *mark* makes a range retain the data of such a revision. The `follower` is a
-//! task that keeps this node's copy of the cluster's metadata current, and its `look_for_*` methods
-//! refresh a copy that lacks a keyspace or a range.
+//! backup or a scan. A *mark* makes a range retain the data of such a revision. The
+//! `metadata_watcher` keeps this node's copy of the cluster's metadata current, and its
+//! `look_for_*` methods refresh a copy that lacks a keyspace or a range.
 
 use std::sync::Arc;
 
@@ -52,7 +52,7 @@ impl ClusterAdmin for Admin {
     }
 
     fn look_for_keyspace<'a>(&'a self, call: &'a Call, name: &'a str) -> Reply<'a, ()> {
-        Box::pin(self.0.context.follower.look_for_keyspace(name, call.deadline))
+        Box::pin(self.0.context.metadata_watcher.look_for_keyspace(name, call.deadline))
     }
 
     fn cut<'a>(&'a self, call: &'a Call, request: v1::CutRequest) -> Reply<'a, v1::CutResponse> {
@@ -118,12 +118,12 @@ impl ClusterAdmin for Admin {
     }
 
     fn look_for_range<'a>(&'a self, call: &'a Call, range: RangeId) -> Reply<'a, ()> {
-        Box::pin(self.0.context.follower.look_for_range(range, call.deadline))
+        Box::pin(self.0.context.metadata_watcher.look_for_range(range, call.deadline))
     }
 
     /// Brings this node's copy of the metadata up to date.
     fn catch_up<'a>(&'a self, call: &'a Call) -> Reply<'a, ()> {
-        Box::pin(self.0.context.follower.catch_up(call.deadline))
+        Box::pin(self.0.context.metadata_watcher.catch_up(call.deadline))
     }
 
     /// Sets whether the cluster map shows a keyspace as rejecting clients. Its ranges are not

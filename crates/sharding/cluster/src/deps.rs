@@ -2,8 +2,8 @@
 //!
 //! The server implements these traits. The control loops see nothing else of the node, so that
 //! tests can run them without sockets and disks. For example, to move a replica from node 1 to node
-//! 4, the loops have node 4 create an empty one (`OtherNodes`). Once node 1's replica has left its
-//! Raft group, node 1 destroys it (`LocalReplicas`).
+//! 4, the loops have node 4 create an empty one (`PeerTransport`). Once node 1's replica has left
+//! its Raft group, node 1 destroys it (`LocalReplicas`).
 //!
 //! A *range* is a shard that one Raft group replicates, and *range 0* stores the cluster's
 //! metadata. `Hosted` is a running replica on this node, and a `GroupId` names a range and one of
@@ -16,9 +16,8 @@
 //! the replica with the newest log its only member (*force*).
 //!
 //! Some imported messages:
-//! * `Room` is a level of free disk space, and `Delays` are the latencies by which nodes choose
-//!   leaders.
-//! * `FoundRequest` and `FoundingPlan` belong to the bootstrap of a new cluster.
+//! * `Room` is a level of free disk space: `Unspecified` (enough), `Scarce` or `None` (full).
+//!   `Delays` are the latencies by which nodes choose leaders.
 //! * `CutStepRequest` is a step in choosing a consistent state of all ranges for a backup.
 //! * `DigestRequest` requests a hash of a replica, to compare it with the others.
 
@@ -36,15 +35,17 @@ use holdfast_replica::{GroupId, Hosted};
 use holdfast_runtime::Pool;
 use holdfast_wire::peer::v1::{
     CreateReplicaRequest, CutStepRequest, CutStepResponse, DigestRequest, DigestResponse,
-    FoundRequest, FoundResponse, HandshakeResponse, JoinRequest, JoinResponse, NodeReport,
-    RangeSize, ReadMapRequest, ReportRequest, Room, TransferLeadershipRequest,
-    TransferLeadershipResponse,
+    FoundRequest as BootstrapRequest, FoundResponse as BootstrapResponse, HandshakeResponse,
+    JoinRequest, JoinResponse, NodeReport, RangeSize, ReadMapRequest, ReportRequest, Room,
+    TransferLeadershipRequest, TransferLeadershipResponse,
 };
 use holdfast_wire::peer::v1::{
     Delays, EmptyRange, EntryId, ForcedRange, RecoverRequest, RecoverResponse, RecoveryRecord,
     ReplicaSurvey,
 };
-use holdfast_wire::system::v1::{FoundingPlan, KnownNode, RemovedReplica, ReplicaDescriptor};
+use holdfast_wire::system::v1::{
+    FoundingPlan as BootstrapPlan, KnownNode, RemovedReplica, ReplicaDescriptor,
+};
 use holdfast_wire::v1::{self, MapResponse};
 
 use crate::skew::ClockSkew;
@@ -335,13 +336,13 @@ pub trait NodeFiles: Send + Sync + 'static {
     ///
     /// # Errors
     /// It cannot be read.
-    fn founding(&self) -> Result<Option<FoundingPlan>, String>;
+    fn founding(&self) -> Result<Option<BootstrapPlan>, String>;
 
     /// Stores the plan of a bootstrap durably.
     ///
     /// # Errors
     /// A disk operation failed: nothing was begun.
-    fn begin_founding(&self, plan: &FoundingPlan) -> Result<(), String>;
+    fn begin_founding(&self, plan: &BootstrapPlan) -> Result<(), String>;
 
     /// Removes the plan of a bootstrap that is finished.
     ///
@@ -383,7 +384,8 @@ pub type PendingResponse<T> = Result<BoxFuture<'static, Result<T, String>>, Stri
 /// Errors are texts for operators, and are empty if the node does not know the request.
 pub type Digests = BoxStream<'static, Result<DigestResponse, String>>;
 
-/// The other nodes, as far as this node reaches them. Errors are texts for operators.
+/// The connections to the other nodes: their state, and the requests that are sent over them.
+/// Errors are texts for operators.
 pub trait OtherNodes: Send + Sync + 'static {
     /// Keeps connections to `nodes` with these addresses, and to no others.
     fn set_nodes(&self, nodes: &BTreeMap<NodeId, String>);
@@ -436,7 +438,7 @@ pub trait OtherNodes: Send + Sync + 'static {
         false
     }
 
-    /// Whether the disk of `node` hangs or its logs stand still, as last reported. Nodes of an
+    /// Whether the disk of `node` hangs or its logs have stalled, as last reported. Nodes of an
     /// earlier release do not report it.
     fn does_disk_hang(&self, node: NodeId) -> bool;
 
@@ -476,7 +478,7 @@ pub trait OtherNodes: Send + Sync + 'static {
     ) -> BoxFuture<'a, Result<HandshakeResponse, String>>;
 
     /// Records that `node` responds at `address`, as a fallback for the address from
-    /// [`OtherNodes::set_nodes`].
+    /// [`PeerTransport::set_nodes`].
     fn note_address(&self, node: NodeId, address: &str);
 
     /// The map revisions that the reachable nodes last reported, each with the node's address.
@@ -486,7 +488,8 @@ pub trait OtherNodes: Send + Sync + 'static {
     fn read_map(&self, address: &str, request: ReadMapRequest) -> PendingResponse<MapResponse>;
 
     /// Asks the node at `address` to take part in bootstrapping a cluster.
-    fn found(&self, address: &str, request: FoundRequest) -> PendingResponse<FoundResponse>;
+    fn found(&self, address: &str, request: BootstrapRequest)
+    -> PendingResponse<BootstrapResponse>;
 
     /// Asks the node at `address` to admit this empty node to its cluster.
     fn join(&self, address: &str, request: JoinRequest) -> PendingResponse<JoinResponse>;
@@ -528,10 +531,10 @@ pub trait OtherNodes: Send + Sync + 'static {
     fn outdated(&self, problem: String);
 }
 
-/// Executes requests of range 0's leader or of a founder; the transport calls it.
+/// Executes the requests of other nodes to this control plane. The transport calls it.
 pub trait SystemHandler: Send + Sync + 'static {
     /// Gives this node its identity and replicas, if it is empty.
-    fn found(&self, request: FoundRequest) -> BoxFuture<'static, FoundResponse>;
+    fn found(&self, request: BootstrapRequest) -> BoxFuture<'static, BootstrapResponse>;
 
     /// Admits an empty node to the cluster, or returns the reason why not.
     fn join(&self, request: JoinRequest) -> BoxFuture<'static, JoinResponse>;

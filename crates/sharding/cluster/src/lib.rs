@@ -11,7 +11,7 @@
 //! formats and features that all nodes use.
 //!
 //! Owns: the records under `sys/`, and which node writes them when; the node's work of bringing its
-//! ranges to the desired state, through [`LocalReplicas`], [`NodeFiles`] and [`OtherNodes`].
+//! ranges to the desired state, through [`LocalReplicas`], [`NodeFiles`] and [`PeerTransport`].
 //! Must never know: how a client's request is served, sockets, disks.
 //! Invariants:
 //! * A cluster is bootstrapped by one explicit act; an empty node never does it by itself.
@@ -75,29 +75,25 @@ mod upkeep;
 mod users;
 pub mod versions;
 
-// `Admin` executes the requests of operators. `Verdicts` stores the results of consistency checks.
+// `Admin` executes the requests of operators.
 pub use admin::Admin;
 pub use backups::BackupSchedules;
 pub use bootstrap::{BOOTSTRAP_NODES_MAX, Bootstrap};
-pub use consistency::Verdicts;
-// The traits that the node implements for this crate, and their data. `Reach` lists unreachable
-// nodes, `Slots` counts the snapshots that this node could begin, and `Space` describes its disk.
-// `Loads` reports its recent load, and `Digests` streams the hashes of a replica's data.
+pub use consistency::ConsistencyVerdicts;
+// The traits that the node implements for this crate, and their data.
 pub use deps::{
     BootstrapSettings, CertificateExpiry, CheckOptions, Digests, Loads, LocalReplicas, NodeFiles,
     OtherNodes, PendingResponse, RangeLoad, Reach, RecoveringReplicas, Slots, Space, SystemDeps,
     SystemHandler,
 };
 pub use health::{Health, RangeView};
-// `Transfers` transfers the leadership of ranges. `…Figures` are statistics for one node.
-pub use leaders::Transfers;
-pub use moves::{MoveFigures, MoveStatus};
+pub use leaders::LeaderTransfers;
+pub use moves::{MoveStats, MoveStatus};
 pub use own_node::{OwnNode, Phase};
 pub use quotas::{LimitedKeyspace, Quotas};
-// `Participant` runs this node's steps of a recovery from a lost majority. `Fitness` is the state
-// of all nodes' disks and connections, as far as this node knows it.
-pub use recovery::Participant;
-pub use shared::fitness::Fitness;
+pub use recovery::RecoveryParticipant;
+// `NodeFitness` is the state of all nodes' disks and connections, by which leaders are chosen.
+pub use shared::fitness::NodeFitness;
 pub use shared::voters::other_voters;
 pub use skew::ClockSkew;
 pub use splits::{SplitFigures, SplitStatus};

@@ -38,24 +38,24 @@ impl Phase {
 pub struct OwnNode {
     files: Arc<dyn NodeFiles>,
     phase: AtomicU8,
-    awaited: Mutex<Option<Awaited>>,
+    awaited: Mutex<Option<WaitReason>>,
 }
 
 /// The reason why a node has not yet read range 0, which stores the cluster's metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Awaited {
+pub(crate) struct WaitReason {
     pub(crate) reason: String,
     /// Whether the bootstrap cannot finish, so that the operator has to start over.
     pub(crate) is_stuck: bool,
 }
 
-impl From<String> for Awaited {
+impl From<String> for WaitReason {
     fn from(reason: String) -> Self {
         Self { reason, is_stuck: false }
     }
 }
 
-impl From<&str> for Awaited {
+impl From<&str> for WaitReason {
     fn from(reason: &str) -> Self {
         reason.to_owned().into()
     }
@@ -68,22 +68,22 @@ impl OwnNode {
     }
 
     /// Records what this node waits for; returns whether that has changed.
-    pub(crate) fn set_awaited(&self, awaited: impl Into<Awaited>) -> bool {
+    pub(crate) fn set_wait_reason(&self, awaited: impl Into<WaitReason>) -> bool {
         let awaited = awaited.into();
         self.awaited.lock().replace(awaited.clone()) != Some(awaited)
     }
 
     /// Returns what this node last waited for. That is outdated once it has read range 0.
     pub fn awaited(&self) -> Option<String> {
-        self.last_awaited().map(|awaited| awaited.reason)
+        self.last_wait_reason().map(|awaited| awaited.reason)
     }
 
     /// Whether this node last waited for a bootstrap that cannot finish.
     pub(crate) fn is_bootstrap_stuck(&self) -> bool {
-        self.last_awaited().is_some_and(|awaited| awaited.is_stuck)
+        self.last_wait_reason().is_some_and(|awaited| awaited.is_stuck)
     }
 
-    fn last_awaited(&self) -> Option<Awaited> {
+    fn last_wait_reason(&self) -> Option<WaitReason> {
         let awaited = self.awaited.lock().clone();
         awaited.filter(|_| matches!(self.phase(), Phase::Empty | Phase::Serving))
     }
@@ -98,7 +98,8 @@ impl OwnNode {
         }
     }
 
-    /// Sets the phase. [`Phase::Empty`] need not be set: it follows from the missing membership.
+    /// Sets the phase. [`NodePhase::Empty`] need not be set: it follows from the missing
+    /// membership.
     pub fn set_phase(&self, phase: Phase) {
         self.phase.store(phase as u8, Ordering::Release);
     }

@@ -14,23 +14,24 @@ use holdfast_wire::peer::v1 as wire;
 use holdfast_wire::v1::MapResponse;
 
 use crate::backups::BackupSchedules;
-use crate::bootstrap::{Bootstrap, Founder, Joiner};
-use crate::consistency::{CheckScheduler, Checker, DigestReader, Verdicts};
+use crate::bootstrap::{AutoBootstrap, Bootstrap, Joiner};
+use crate::consistency::{CheckScheduler, ConsistencyChecker, ConsistencyVerdicts, DigestReader};
 use crate::control::{ControlLoop, Driver};
 use crate::cuts::Cuts;
 use crate::deps::{BootstrapSettings, Digests, SystemDeps, SystemHandler};
 use crate::health::Health;
 use crate::keyspaces::{KeyspaceReconciler, Keyspaces, ReplacementProblems, ReplicaCreator};
-use crate::leaders::Transfers;
+use crate::leaders::LeaderTransfers;
 use crate::moves::{
-    JointMonitor, MoveCommands, MoveExecutor, MovePlanner, MoveStatus, ReplicaCleanup, Waits,
+    JointMonitor, MoveCommands, MoveExecutor, MovePlanner, MoveStatus, MoveWaitReasons,
+    ReplicaCleanup,
 };
 use crate::nodes::{NodeAdmission, RecordUpdater};
 use crate::own_node::{OwnNode, Phase};
 use crate::quotas::{LiveDataCounter, Quotas};
-use crate::recovery::{Coordinator, Participant};
+use crate::recovery::{RecoveryCoordinator, RecoveryParticipant};
 use crate::shared::Context;
-use crate::shared::fitness::Fitness;
+use crate::shared::fitness::NodeFitness;
 use crate::shared::rounds::RoundTimer;
 use crate::splits::{KeySampler, SplitCommands, SplitExecutor, SplitPlanner, SplitStatus};
 use crate::system_range::map_discovery::MapDiscovery;
@@ -44,7 +45,7 @@ pub struct System {
     /// The identity of this node, and its phase: starting, empty, serving or stopping.
     pub own: Arc<OwnNode>,
     /// The state of the disks and connections of all nodes.
-    pub fitness: Arc<Fitness>,
+    pub fitness: Arc<NodeFitness>,
     /// The bootstrap of a cluster.
     pub bootstrap: Arc<Bootstrap>,
     /// The users of the cluster.
@@ -56,15 +57,15 @@ pub struct System {
     /// The quotas of keyspaces.
     pub quotas: Arc<Quotas>,
     /// The transfers of leadership.
-    pub transfers: Arc<Transfers>,
+    pub transfers: Arc<LeaderTransfers>,
     /// This node's side of a recovery from a lost majority.
-    pub participant: Arc<Participant>,
+    pub participant: Arc<RecoveryParticipant>,
     /// The status of *moves*, which transfer replicas to other nodes.
     pub moves: Arc<MoveStatus>,
     /// The status of *splits*, which divide a range in two.
     pub splits: Arc<SplitStatus>,
     /// The results of consistency checks, which compare the data of a range's replicas.
-    pub verdicts: Arc<Verdicts>,
+    pub verdicts: Arc<ConsistencyVerdicts>,
     /// The status and the readiness of this node.
     pub health: Arc<Health>,
     /// Admits new nodes.
@@ -73,12 +74,12 @@ pub struct System {
     /// Captures all ranges at one instant, for backups and snapshot scans.
     pub(crate) cuts: Cuts,
     /// Directs a recovery from a lost majority, by sending steps to each node's `participant`.
-    pub(crate) recovery: Coordinator,
+    pub(crate) recovery: RecoveryCoordinator,
     /// Serves the commands that move replicas and drain nodes.
     pub(crate) commands: MoveCommands,
     pub(crate) split_commands: SplitCommands,
     /// Compares the replicas of a range.
-    pub(crate) checker: Arc<Checker>,
+    pub(crate) checker: Arc<ConsistencyChecker>,
     /// Creates the replicas that range 0 lists, but that do not exist yet.
     creator: Arc<ReplicaCreator>,
     /// The stalled replacements, in which one keyspace takes the name of another, as in a restore.
@@ -86,7 +87,7 @@ pub struct System {
     /// Hashes this node's replicas for consistency checks.
     digests: Arc<DigestReader>,
     /// The reasons why moves wait.
-    waits: Arc<Waits>,
+    waits: Arc<MoveWaitReasons>,
     /// Runs the control loops.
     pub(crate) driver: Driver,
     /// The node's dependencies and the services that all parts share.
@@ -97,13 +98,13 @@ impl System {
     /// Creates the parts; their loops begin with [`System::start`].
     pub fn new(deps: SystemDeps) -> Arc<Self> {
         let context = &Arc::new(Context::new(deps));
-        let waits = Arc::new(Waits::default());
+        let waits = Arc::new(MoveWaitReasons::default());
         let moves = Arc::new(MoveStatus::new(context, &waits));
         let splits = Arc::new(SplitStatus::new(context));
-        let participant = Arc::new(Participant::new(context));
+        let participant = Arc::new(RecoveryParticipant::new(context));
         let replacements = Arc::new(ReplacementProblems::default());
         let digests = Arc::new(DigestReader::new(context));
-        let verdicts = Arc::new(Verdicts::new(context));
+        let verdicts = Arc::new(ConsistencyVerdicts::new(context));
         let quotas = Arc::new(Quotas::new(context));
         Arc::new(Self {
             own: context.own.clone(),
@@ -113,7 +114,7 @@ impl System {
             upgrades: Arc::new(Upgrades::new(context)),
             backups: BackupSchedules::new(context),
             cuts: Cuts::new(context),
-            transfers: Arc::new(Transfers::new(context)),
+            transfers: Arc::new(LeaderTransfers::new(context)),
             health: Arc::new(Health::new(
                 context,
                 &moves,
@@ -124,10 +125,10 @@ impl System {
             )),
             admission: NodeAdmission::new(context),
             keyspaces: Keyspaces::new(context),
-            recovery: Coordinator::new(context, &participant),
+            recovery: RecoveryCoordinator::new(context, &participant),
             commands: MoveCommands::new(context),
             split_commands: SplitCommands::new(context),
-            checker: Arc::new(Checker::new(context, &digests, &verdicts)),
+            checker: Arc::new(ConsistencyChecker::new(context, &digests, &verdicts)),
             creator: Arc::new(ReplicaCreator::new(context)),
             driver: Driver::new(&context.rounds, &context.map),
             quotas,
@@ -150,15 +151,18 @@ impl System {
     pub fn start(&self, kv: &Arc<dyn Kv>, tasks: &Tasks) {
         let context = &self.context;
         context.system_range.attach(kv);
-        context.follower.connect();
+        context.metadata_watcher.connect();
         context.own.set_phase(Phase::Serving);
         // A seed of the simulation replays the same run only if this order stays the same.
         tasks.spawn_until_stop(self.bootstrap.clone().resume());
         self.spawn(tasks, RoundTimer::new(context));
-        self.spawn(tasks, context.follower.clone());
+        self.spawn(tasks, context.metadata_watcher.clone());
         self.spawn(tasks, UserConfirmation::new(context, &self.users));
         self.spawn(tasks, UserMigration::new(context, &self.users));
-        self.spawn(tasks, MapDiscovery::new(&context.deps, &context.own, &context.follower));
+        self.spawn(
+            tasks,
+            MapDiscovery::new(&context.deps, &context.own, &context.metadata_watcher),
+        );
         self.spawn(tasks, MapSaver::new(&context.deps));
         self.spawn(tasks, VersionFollower::new(context, &self.upgrades));
         self.spawn(tasks, RecordUpdater::new(context));
@@ -175,9 +179,9 @@ impl System {
         self.spawn(tasks, SplitPlanner::new(context, &self.splits));
         self.spawn(tasks, SplitExecutor::new(context, &self.creator, &self.splits).into_loop());
         self.spawn(tasks, KeySampler::new(context));
-        tasks.spawn_until_stop(self.health.clone().settle());
+        tasks.spawn_until_stop(self.health.clone().track_catch_up());
         if !context.founders.is_empty() {
-            self.spawn(tasks, Founder::new(&self.bootstrap));
+            self.spawn(tasks, AutoBootstrap::new(&self.bootstrap));
         }
     }
 
@@ -249,7 +253,7 @@ impl SystemHandler for Arc<System> {
     fn can_lead_more(&self) -> bool {
         self.own.phase() != Phase::Stopping
             && !self.context.registry.space().is_disk_silent
-            && !self.fitness.repels_leaderships()
+            && !self.fitness.refuses_leaderships()
     }
 
     fn transfer_leadership(

@@ -37,7 +37,7 @@ use crate::shared::Context;
 use crate::system_range::layout::VERSION;
 use crate::system_range::store::ACCESS_TIMEOUT;
 use crate::system_range::transaction::{Transaction, revision_of};
-use crate::system_range::{ATTEMPTS_MAX, BUSY};
+use crate::system_range::{ATTEMPTS_MAX, TOO_MANY_CONFLICTS};
 use crate::versions::{AnnouncedVersions, OLDEST, REACHED_RECORD};
 
 /// Pause before probing again the nodes that have not reached the version or are unreachable.
@@ -104,7 +104,7 @@ impl Upgrades {
                 return Ok(version);
             }
         }
-        Err(ApiError::FailedPrecondition(BUSY.into()))
+        Err(ApiError::FailedPrecondition(TOO_MANY_CONFLICTS.into()))
     }
 
     async fn versions_of(&self, node: &NodeDescriptor) -> Result<AnnouncedVersions, String> {

@@ -34,7 +34,7 @@ use prost::Message;
 
 use crate::consistency::Quarantine;
 use crate::control::{ControlLoop, TICK, Trigger};
-use crate::leaders::{Balancer, Evacuation, Transfers};
+use crate::leaders::{Balancer, Evacuation, LeaderTransfers};
 use crate::own_node::Phase;
 use crate::quotas::Quotas;
 use crate::shared::Context;
@@ -68,7 +68,7 @@ impl RangeUpkeep {
     pub(crate) fn new(
         context: &Arc<Context>,
         quotas: &Arc<Quotas>,
-        transfers: &Arc<Transfers>,
+        transfers: &Arc<LeaderTransfers>,
     ) -> Self {
         Self {
             context: context.clone(),
@@ -97,7 +97,7 @@ impl RangeUpkeep {
     async fn round(&mut self) {
         // These come first: the later steps may write to ranges that refuse writes now. A range
         // refuses writes that add data if its quota or its disk space is used up.
-        self.quotas.refuse_growth_without_room();
+        self.quotas.enforce_space_limits();
         self.evacuation.evacuate().await;
         let records = self.context.system_range.load();
         self.quarantine.enforce(&records).await;
@@ -110,7 +110,7 @@ impl RangeUpkeep {
         let leading = hosted.values().filter(|h| h.leads());
         join_all(leading.clone().map(|hosted| self.configure(hosted, &records))).await;
         // Where disk space is short, drop the history that is retained for backups.
-        join_all(leading.map(|hosted| self.quotas.release_marks_without_room(hosted))).await;
+        join_all(leading.map(|hosted| self.quotas.release_marks_if_low_on_space(hosted))).await;
         if let Err(error) = self.publish_copies(&records).await {
             tracing::debug!(%error, "copies are not published now");
         }
@@ -203,7 +203,7 @@ impl ControlLoop for RangeUpkeep {
 
     /// A change of range 0 does not wait for the next round.
     async fn while_waiting(&mut self) {
-        self.context.follower.changed().await;
+        self.context.metadata_watcher.changed().await;
     }
 
     async fn step(&mut self) -> Trigger {

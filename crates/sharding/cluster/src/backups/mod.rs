@@ -36,14 +36,14 @@ use holdfast_wire::system::v1::{BackupRunnerRecord, BackupScheduleRecord};
 use holdfast_wire::v1;
 use prost::Message;
 
-use self::schedule::{describe, owned, reported, updated};
+use self::schedule::{after_claim, describe, owned_record, with_condition};
 use crate::shared::Context;
 use crate::system_range::layout::{
     DELETED_BACKUP, Records, Versioned, backup_key, backup_runner_key,
 };
 use crate::system_range::store::{SystemStore, at_revision, delete_step, put_step};
 use crate::system_range::transaction::{Transaction, revision_of};
-use crate::system_range::{ATTEMPTS_MAX, BUSY, POLL, decode};
+use crate::system_range::{ATTEMPTS_MAX, POLL, TOO_MANY_CONFLICTS, decode};
 use crate::versions::{BEGUN_BACKUPS, SCHEDULE_CONDITIONS};
 
 pub(crate) use schedule::{describe_all, marks_kept_ms};
@@ -61,7 +61,7 @@ pub struct BackupSchedules {
 }
 
 /// The records of one schedule.
-struct Stored {
+struct StoredSchedule {
     schedule: Option<Versioned<BackupScheduleRecord>>,
     runner: Option<Versioned<BackupRunnerRecord>>,
 }
@@ -120,7 +120,7 @@ impl BackupSchedules {
             }
             sleep(POLL).await;
         }
-        Err(ApiError::NotReady(BUSY.into()))
+        Err(ApiError::NotReady(TOO_MANY_CONFLICTS.into()))
     }
 
     /// Changes the condition of a schedule, and returns the schedule. Returns `None` if there is no
@@ -147,8 +147,8 @@ impl BackupSchedules {
         for _ in 0..ATTEMPTS_MAX {
             let stored = self.read(name, deadline).await?;
             let Some(old) = &stored.schedule else { return Ok(None) };
-            // `owned` checks that the schedule is the user's, and `reported` updates its condition.
-            let new = reported(&owned(name, Some(&old.value), user)?, request.clone());
+            // This fails if the schedule belongs to another user.
+            let new = with_condition(&owned_record(name, Some(&old.value), user)?, request.clone());
             let steps = vec![put_step(backup_key(name), new.encode_to_vec())];
             if new == old.value || self.write(name, &stored, steps, deadline).await? {
                 let runner = stored.runner.as_ref().map(|runner| &runner.value);
@@ -156,7 +156,7 @@ impl BackupSchedules {
             }
             sleep(POLL).await;
         }
-        Err(ApiError::NotReady(BUSY.into()))
+        Err(ApiError::NotReady(TOO_MANY_CONFLICTS.into()))
     }
 
     /// Deletes a schedule that has no runner, and releases its marks. Returns whether it existed.
@@ -189,7 +189,7 @@ impl BackupSchedules {
                 return Ok(true);
             }
         }
-        Err(ApiError::NotReady(BUSY.into()))
+        Err(ApiError::NotReady(TOO_MANY_CONFLICTS.into()))
     }
 
     /// Makes `change` record the time of the last cut of the schedules that it deletes. Their
@@ -222,13 +222,13 @@ impl BackupSchedules {
             let schedule = Some(describe(name, schedule, runner, self.context.clock.wall()));
             Some(v1::ClaimScheduleResponse { granted, schedule })
         };
-        let old = owned(name, stored.schedule.as_ref().map(|record| &record.value), user)?;
+        let old = owned_record(name, stored.schedule.as_ref().map(|record| &record.value), user)?;
         let old_runner = stored.runner.as_ref().map(|record| &record.value);
         if old_runner.is_some_and(|runner| runner.runner_id != request.runner_id) {
             return Ok(respond(false, &old, old_runner));
         }
-        let new = updated(&old, request, self.context.clock.wall());
-        let runner = self.hold(old_runner, request, deadline).await?;
+        let new = after_claim(&old, request, self.context.clock.wall());
+        let runner = self.renew_runner(old_runner, request, deadline).await?;
         let mut steps = Vec::new();
         // A late release alone does not bring back a schedule that was deleted.
         if new != old || stored.schedule.is_none() && runner.is_some() {
@@ -257,7 +257,7 @@ impl BackupSchedules {
 
     /// Returns the caller's record as a runner, whose lease has just been renewed or granted;
     /// `None` if it releases its claim.
-    async fn hold(
+    async fn renew_runner(
         &self,
         current: Option<&BackupRunnerRecord>,
         request: &v1::ClaimScheduleRequest,
@@ -301,18 +301,21 @@ impl BackupSchedules {
         }
     }
 
-    async fn read(&self, name: &str, deadline: Deadline) -> Result<Stored, ApiError> {
+    async fn read(&self, name: &str, deadline: Deadline) -> Result<StoredSchedule, ApiError> {
         let store = self.context.system_range.store()?;
         // The runner first: a standby must see the last success of a runner that has gone.
         let runner = read_record(&store, backup_runner_key(name), deadline).await?;
-        Ok(Stored { runner, schedule: read_record(&store, backup_key(name), deadline).await? })
+        Ok(StoredSchedule {
+            runner,
+            schedule: read_record(&store, backup_key(name), deadline).await?,
+        })
     }
 
     /// Applies `steps` if the records of the schedule are still `stored`. Returns whether it did.
     async fn write(
         &self,
         name: &str,
-        stored: &Stored,
+        stored: &StoredSchedule,
         steps: Vec<TxnStep>,
         deadline: Deadline,
     ) -> Result<bool, ApiError> {
@@ -323,7 +326,7 @@ impl BackupSchedules {
     async fn create(
         &self,
         name: &str,
-        stored: &Stored,
+        stored: &StoredSchedule,
         new: &BackupScheduleRecord,
         steps: Vec<TxnStep>,
         deadline: Deadline,
@@ -331,21 +334,22 @@ impl BackupSchedules {
         // Committed as a decision (see `Transaction`), so that concurrent creations cannot exceed
         // the limit.
         let records = self.current_records(deadline).await?;
-        let retired = retirement::retired(&records, name, new, millis(self.context.clock.wall()))?;
+        let to_delete =
+            retirement::to_delete(&records, name, new, millis(self.context.clock.wall()))?;
         let compares = stored.compares(name);
         let mut transaction = Transaction { compares, steps, ..Transaction::new(&records) };
-        for other in &retired {
+        for other in &to_delete {
             transaction.delete(backup_key(other), revision_of(records.backups.get(*other)));
             transaction.require(backup_runner_key(other), 0);
         }
-        let all = retired.iter().filter_map(|other| records.backups.get(*other));
+        let all = to_delete.iter().filter_map(|other| records.backups.get(*other));
         let cut_ms = all.map(|record| begun_ms(&record.value)).max().unwrap_or(0);
         self.note_deletion(&mut transaction, cut_ms, deadline).await?;
         if !self.context.system_range.commit(&records, transaction, deadline).await? {
             return Ok(false);
         }
         let deadline = deadline.min(Deadline::after(RELEASE_LIMIT));
-        for other in retired {
+        for other in to_delete {
             tracing::info!(schedule = other, successor = name, "forgot an idle backup schedule");
             let release = v1::ReleaseMarksRequest { holder: other.into(), ..<_>::default() };
             let _ = self.release_marks(&release, deadline).await;
@@ -359,7 +363,7 @@ impl BackupSchedules {
     }
 }
 
-impl Stored {
+impl StoredSchedule {
     /// Returns the conditions that both records are unchanged.
     fn compares(&self, name: &str) -> Vec<Compare> {
         vec![

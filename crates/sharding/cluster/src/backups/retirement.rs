@@ -23,7 +23,7 @@ use crate::system_range::layout::Records;
 /// Maximum number of schedules of a cluster.
 const SCHEDULES_MAX: usize = 32;
 /// Maximum number of schedules that one transaction forgets.
-const RETIRED_MAX: usize = 8;
+const DELETED_MAX: usize = 8;
 
 /// Returns the schedules to delete when `new` is created: the idle ones that expect no backup and
 /// whose marks have expired. If the cluster would still be at its limit, returns one idle schedule
@@ -32,7 +32,7 @@ const RETIRED_MAX: usize = 8;
 ///
 /// # Errors
 /// The limit is reached, and no schedule can be displaced.
-pub(super) fn retired<'a>(
+pub(super) fn to_delete<'a>(
     records: &'a Records,
     name: &str,
     new: &BackupScheduleRecord,
@@ -46,7 +46,7 @@ pub(super) fn retired<'a>(
             && !is_damaged(old)
             && now_ms.saturating_sub(used_ms(old)) > marks_kept_ms(old)
     });
-    let expired: Vec<&str> = expired.map(|(other, _)| other).take(RETIRED_MAX).collect();
+    let expired: Vec<&str> = expired.map(|(other, _)| other).take(DELETED_MAX).collect();
     if others.count() - expired.len() < SCHEDULES_MAX {
         return Ok(expired);
     }

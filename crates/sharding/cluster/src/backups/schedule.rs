@@ -32,7 +32,7 @@ const GRACE_MAX: Duration = Duration::from_secs(3_600);
 /// Returns the record of a schedule that `user` may claim, or a new one. Only its owner may claim
 /// it: otherwise a user with access to one keyspace could record a false success for the backups of
 /// all. A `user` of `None` may claim any schedule.
-pub(super) fn owned(
+pub(super) fn owned_record(
     name: &str,
     stored: Option<&BackupScheduleRecord>,
     user: Option<&str>,
@@ -47,7 +47,7 @@ pub(super) fn owned(
 }
 
 /// Returns the record after a granted claim at wall time `now`.
-pub(super) fn updated(
+pub(super) fn after_claim(
     old: &BackupScheduleRecord,
     request: &v1::ClaimScheduleRequest,
     now: Duration,
@@ -72,7 +72,7 @@ pub(super) fn updated(
 
 /// Returns the record with its condition updated, after a runner's status report or a request for
 /// an extra backup.
-pub(super) fn reported(
+pub(super) fn with_condition(
     old: &BackupScheduleRecord,
     request: v1::UpdateScheduleRequest,
 ) -> BackupScheduleRecord {
@@ -173,9 +173,9 @@ mod tests {
 
     #[test]
     fn user_with_some_keyspaces_claims_only_its_own_schedules() {
-        let of_shop = owned("a", None, Some("shop")).unwrap();
-        let of_cluster = owned("a", None, None).unwrap();
-        let may = |record, user| owned("a", Some(record), user).is_ok();
+        let of_shop = owned_record("a", None, Some("shop")).unwrap();
+        let of_cluster = owned_record("a", None, None).unwrap();
+        let may = |record, user| owned_record("a", Some(record), user).is_ok();
         assert!(may(&of_shop, Some("shop")) && may(&of_shop, None) && may(&of_cluster, None));
         assert!(!may(&of_shop, Some("blog")) && !may(&of_cluster, Some("shop")));
     }
@@ -183,24 +183,24 @@ mod tests {
     #[test]
     fn schedule_is_late_one_interval_after_its_due_time_but_at_most_an_hour() {
         let late = |every| {
-            late_from(&updated(&<_>::default(), &claim(Some(every), Some(100)), minutes(101)))
+            late_from(&after_claim(&<_>::default(), &claim(Some(every), Some(100)), minutes(101)))
         };
         assert_eq!([5, 1_440, 0].map(late), [Some(111), Some(1_601), None]);
     }
 
     #[test]
     fn schedule_that_never_succeeds_becomes_late_although_its_runner_restarts() {
-        let first = updated(&<_>::default(), &claim(Some(5), None), minutes(100));
+        let first = after_claim(&<_>::default(), &claim(Some(5), None), minutes(100));
         assert_eq!(late_from(&first), Some(111));
-        assert_eq!(updated(&first, &claim(Some(5), None), minutes(109)), first);
-        assert_eq!(updated(&first, &claim(None, None), minutes(109)), first);
+        assert_eq!(after_claim(&first, &claim(Some(5), None), minutes(109)), first);
+        assert_eq!(after_claim(&first, &claim(None, None), minutes(109)), first);
     }
 
     #[test]
     fn older_success_replaces_only_one_from_the_future() {
-        let newer = updated(&<_>::default(), &claim(None, Some(100)), minutes(101));
-        assert_eq!(updated(&newer, &claim(None, Some(90)), minutes(101)), newer);
-        let corrected = updated(&newer, &claim(None, Some(50)), minutes(51));
+        let newer = after_claim(&<_>::default(), &claim(None, Some(100)), minutes(101));
+        assert_eq!(after_claim(&newer, &claim(None, Some(90)), minutes(101)), newer);
+        let corrected = after_claim(&newer, &claim(None, Some(50)), minutes(51));
         assert_eq!(describe("a", &corrected, None, minutes(52)).age_ms, 2 * MINUTE_MS);
     }
 }

@@ -5,8 +5,8 @@
 //! stored anything. Every participating node checks its own settings again, so that it never
 //! becomes a member of a cluster that it would reject.
 //!
-//! The *founders* are the initial nodes, listed in `cluster.founders`. `cluster.id` restricts a
-//! node to one existing cluster, and `cluster.initial_auth` enables authentication from the start.
+//! `cluster.founders` lists the initial nodes. `cluster.id` restricts a node to one existing
+//! cluster, and `cluster.initial_auth` enables authentication from the start.
 
 use futures_util::future::join_all;
 use holdfast_gateway::api::ApiError;
@@ -63,10 +63,10 @@ impl BootstrapSettings {
 }
 
 impl Bootstrap {
-    /// Probes the founders, and fails if one is unreachable or already belongs to a cluster other
-    /// than `planned`, the one being bootstrapped. It skips the `listed` addresses, which take part
-    /// in the bootstrap and are checked when the plan is made.
-    pub(super) async fn check_founders(
+    /// Probes the initial nodes, and fails if one is unreachable or already belongs to a cluster
+    /// other than `planned`, the one being bootstrapped. It skips the `listed` addresses, which
+    /// take part in the bootstrap and are checked when the plan is made.
+    pub(super) async fn check_initial_nodes(
         &self,
         listed: &[String],
         planned: Option<ClusterId>,

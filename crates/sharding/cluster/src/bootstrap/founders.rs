@@ -1,6 +1,6 @@
 //! Automatic bootstrap from `cluster.founders`, without `holdfast cluster init`.
 //!
-//! The *founders* are the initial nodes of the cluster. All of them start *empty* (as members of no
+//! That setting lists the initial nodes of the cluster. All of them start *empty* (as members of no
 //! cluster) with the same list, and must create exactly one cluster. For `founders = [a, b, c]`:
 //!
 //! 1. Each probes a, b, c and the *seeds*, other configured peers that may know an existing
@@ -8,17 +8,18 @@
 //! 2. Once all respond and are empty, a stores a *plan*, which fixes the cluster id, the node ids
 //!    and the first ranges (shards). It then executes the plan, while b and c wait.
 //! 3. A node is done when it has read *range 0*, which stores the cluster's metadata. Until then,
-//!    its cluster map has revision 0, and its status shows why it waits (`Awaited`).
+//!    its cluster map has revision 0, and its status shows why it waits.
 //!
 //! A bootstrap is *incomplete* while all nodes respond, only some are members, and none has read
-//! range 0. That lasts if founders lose their disks during step 2. After 30 s it is reported as
-//! *stuck*: it cannot finish, and the operator has to start over.
+//! range 0. That lasts if initial nodes lose their disks during step 2. After 30 s it is reported
+//! as *stuck*: it cannot finish, and the operator has to start over.
 //!
 //! Invariants:
 //! * Only the node that responds at the first address makes a plan. It recognizes itself by its
 //!   store id (the id of its data directory), so the spelling of its address does not matter.
-//! * It makes a plan only while every founder and every seed responds and is empty. A node that is
-//!   down or still recovering may have data, so an unreachable node never causes a second cluster.
+//! * It makes a plan only while every initial node and every seed responds and is empty. A node
+//!   that is down or still recovering may have data, so an unreachable node never causes a second
+//!   cluster.
 //! * A stored plan is retried until it is finished. It is discarded only if it cannot be executed
 //!   unchanged, and no node has joined its cluster.
 //! * Until a node has read range 0, it reports what it waits for. It advises starting over only
@@ -32,49 +33,53 @@ use holdfast_gateway::api::ApiError;
 use holdfast_model::ClusterId;
 use holdfast_runtime::Deadline;
 use holdfast_wire::peer::v1::HandshakeResponse;
-use holdfast_wire::system::v1::FoundingPlan;
+use holdfast_wire::system::v1::FoundingPlan as BootstrapPlan;
 
 use super::losses::START_OVER;
 use super::{BOOTSTRAP_TIMEOUT, Bootstrap, PlanError, refused, same_set};
 use crate::control::{ControlLoop, Trigger};
-use crate::own_node::Awaited;
+use crate::own_node::WaitReason;
 
 /// Pause between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Time for which a bootstrap may be incomplete before the nodes report the remedy.
 const INCOMPLETE_MAX: Duration = Duration::from_secs(30);
 
-/// The response of a founder, or why there is none.
+/// The response of an initial node, or why there is none.
 type ProbeResult = Result<HandshakeResponse, String>;
 
-/// The loop that bootstraps the cluster of the founders, or waits until this node is a member by
-/// other means.
-pub(crate) struct Founder {
+/// The loop that bootstraps the cluster of the initial nodes, or waits until this node is a member
+/// by other means.
+pub(crate) struct AutoBootstrap {
     bootstrap: Arc<Bootstrap>,
     /// The time from which an incomplete bootstrap is reported as stuck.
     stuck_deadline: Option<Deadline>,
 }
 
-impl Founder {
+impl AutoBootstrap {
     pub(crate) fn new(bootstrap: &Arc<Bootstrap>) -> Self {
         Self { bootstrap: bootstrap.clone(), stuck_deadline: None }
     }
 }
 
-impl ControlLoop for Founder {
+impl ControlLoop for AutoBootstrap {
     fn first_trigger(&self) -> Trigger {
         let is_member = self.bootstrap.context.own.membership().is_some();
-        // The loop has no work on an empty node that does not wait for founders.
-        if self.bootstrap.follows_founders() || is_member { Trigger::Now } else { Trigger::Exit }
+        // The loop has no work on an empty node that does not wait for an automatic bootstrap.
+        if self.bootstrap.awaits_auto_bootstrap() || is_member {
+            Trigger::Now
+        } else {
+            Trigger::Exit
+        }
     }
 
     async fn step(&mut self) -> Trigger {
-        let Err(awaited) = self.bootstrap.attempt(&mut self.stuck_deadline).await else {
+        let Err(wait_reason) = self.bootstrap.attempt(&mut self.stuck_deadline).await else {
             return Trigger::Exit;
         };
         let context = &self.bootstrap.context;
-        if context.own.set_awaited(awaited.clone()) && context.map.peek().revision.0 == 0 {
-            let Awaited { reason, is_stuck } = awaited;
+        if context.own.set_wait_reason(wait_reason.clone()) && context.map.peek().revision.0 == 0 {
+            let WaitReason { reason, is_stuck } = wait_reason;
             if is_stuck {
                 tracing::error!(reason, "cannot finish the bootstrap");
             } else {
@@ -93,7 +98,7 @@ impl Bootstrap {
     async fn attempt(
         self: &Arc<Self>,
         stuck_deadline: &mut Option<Deadline>,
-    ) -> Result<(), Awaited> {
+    ) -> Result<(), WaitReason> {
         let failed = |error: ApiError| format!("cannot bootstrap the cluster yet: {error}");
         // Probe without the `in_progress` lock, which would block a join and `cluster init`.
         if self.load_plan().await.map_err(failed)?.is_none() {
@@ -103,22 +108,22 @@ impl Bootstrap {
             self.probe_before_planning(stuck_deadline).await?;
         }
         let _guard = self.in_progress.lock().await;
-        let Some(plan) = self.plan_for_founders().await.map_err(failed)? else { return Ok(()) };
+        let Some(plan) = self.load_or_make_plan().await.map_err(failed)? else { return Ok(()) };
         if !self.context.own.is_bootstrap_stuck() {
-            self.context.own.set_awaited("bootstrapping the cluster");
+            self.context.own.set_wait_reason("bootstrapping the cluster");
         }
-        let done = self.carry_out(&plan, Deadline::after(BOOTSTRAP_TIMEOUT)).await;
-        done.map_err(|PlanError { error, is_stuck }| Awaited { reason: failed(error), is_stuck })
+        let done = self.execute_plan(&plan, Deadline::after(BOOTSTRAP_TIMEOUT)).await;
+        done.map_err(|PlanError { error, is_stuck }| WaitReason { reason: failed(error), is_stuck })
     }
 
-    /// Probes the founders and the seeds, and checks that this node is to make a plan now.
+    /// Probes the initial nodes and the seeds, and checks that this node is to make a plan now.
     ///
     /// # Errors
     /// The condition that this node is waiting for.
     async fn probe_before_planning(
         &self,
         stuck_deadline: &mut Option<Deadline>,
-    ) -> Result<(), Awaited> {
+    ) -> Result<(), WaitReason> {
         let mut addresses = self.context.founders.clone();
         addresses.extend(
             self.context.seeds.iter().filter(|seed| !self.context.founders.contains(seed)).cloned(),
@@ -134,7 +139,7 @@ impl Bootstrap {
                  their data during it; {START_OVER}",
                 INCOMPLETE_MAX.as_secs()
             );
-            return Err(Awaited { reason, is_stuck: true });
+            return Err(WaitReason { reason, is_stuck: true });
         }
         if self.context.own.membership().is_some() {
             return Err("waiting for the first founder to finish the bootstrap".into());
@@ -143,13 +148,13 @@ impl Bootstrap {
         Ok(check_may_plan(&addresses, self.context.founders.len(), &probed, &own_store)?)
     }
 
-    async fn probe_founders(&self) -> Vec<ProbeResult> {
+    async fn probe_initial_nodes(&self) -> Vec<ProbeResult> {
         join_all(self.context.founders.iter().map(|address| self.context.transport.probe(address)))
             .await
     }
 
     /// Returns the stored plan, or stores a new one; `None` if nothing is left to do.
-    async fn plan_for_founders(&self) -> Result<Option<FoundingPlan>, ApiError> {
+    async fn load_or_make_plan(&self) -> Result<Option<BootstrapPlan>, ApiError> {
         let stored = self.load_plan().await?;
         if let Some((cluster, _)) = self.context.own.membership() {
             return Ok(stored.filter(|plan| plan.cluster_id == cluster.to_bytes().as_slice()));
@@ -162,12 +167,12 @@ impl Bootstrap {
                     plan.peer_addresses.join(", ")
                 )));
             }
-            if !is_obsolete(&plan, &self.probe_founders().await)? {
+            if !is_obsolete(&plan, &self.probe_initial_nodes().await)? {
                 return Ok(Some(plan));
             }
         }
         // This probes all of them again, and the seeds. The new plan replaces an obsolete one.
-        self.decide(self.context.founders.clone(), &self.configured_request()).await.map(Some)
+        self.make_plan(self.context.founders.clone(), &self.configured_request()).await.map(Some)
     }
 }
 
@@ -183,7 +188,7 @@ fn is_incomplete(probed: &[ProbeResult]) -> bool {
 }
 
 /// Checks that the node with `own_store` is the one to bootstrap the cluster, and may do so now.
-/// The first `founders` of the `addresses` are the founders, and the others are seeds.
+/// The first `founders` of the `addresses` are the initial nodes, and the others are seeds.
 ///
 /// # Errors
 /// The condition that the node is waiting for.
@@ -216,11 +221,12 @@ fn check_may_plan(
     }
 }
 
-/// Whether a founder has lost its data directory before any node joined the cluster of `plan`.
+/// Whether an initial node has lost its data directory before any node joined the cluster of
+/// `plan`.
 ///
 /// # Errors
-/// A founder does not respond.
-fn is_obsolete(plan: &FoundingPlan, probed: &[ProbeResult]) -> Result<bool, ApiError> {
+/// An initial node does not respond.
+fn is_obsolete(plan: &BootstrapPlan, probed: &[ProbeResult]) -> Result<bool, ApiError> {
     let responses: Result<Vec<_>, _> = probed.iter().map(Result::as_ref).collect();
     let responses = responses.map_err(|problem| ApiError::NotReady(problem.clone()))?;
     Ok(responses.iter().all(|response| cluster_of(response).is_none())
@@ -285,7 +291,7 @@ mod tests {
     #[test]
     fn a_plan_is_discarded_only_if_no_node_can_have_followed_it() {
         let store_ids = [1, 2, 3].map(|store| empty(store).store_id).to_vec();
-        let plan = FoundingPlan { store_ids, ..FoundingPlan::default() };
+        let plan = BootstrapPlan { store_ids, ..BootstrapPlan::default() };
         let judge = |second, third| is_obsolete(&plan, &[Ok(empty(1)), Ok(second), third]).ok();
         assert_eq!(judge(empty(2), Ok(empty(3))), Some(false));
         assert_eq!(judge(empty(9), Ok(empty(3))), Some(true));

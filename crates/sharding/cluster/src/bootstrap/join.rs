@@ -6,14 +6,13 @@
 //! identity names the cluster, and it retries until then.
 //!
 //! The *map* lists the cluster's nodes, keyspaces and shards. The *cluster version* determines
-//! which formats and features are enabled, and each node stores it durably (`raise`). A
-//! `FoundingPlan` is the stored plan of a bootstrap.
+//! which formats and features are enabled, and each node stores it durably.
 
 use std::time::Duration;
 
 use holdfast_model::{ClusterId, ClusterMap, NodeId};
 use holdfast_wire::peer::v1::{JoinRequest, JoinResponse};
-use holdfast_wire::system::v1::FoundingPlan;
+use holdfast_wire::system::v1::FoundingPlan as BootstrapPlan;
 use holdfast_wire::v1;
 
 use super::seeds::{Joiner, Seed};
@@ -44,7 +43,7 @@ impl Joiner {
     pub(super) async fn join_through(&self, seed: &Seed) -> Result<(), Refusal> {
         // A stored plan means that this node has begun to bootstrap a cluster itself.
         if let Some(plan) = self.bootstrap.load_plan().await.map_err(|error| error.to_string())? {
-            return Err(begun(&plan, seed.cluster));
+            return Err(bootstrap_refusal(&plan, seed.cluster));
         }
         let (map, node) = accepted(self.send_join_request(&seed.address).await?, seed.cluster)?;
         // Raise the version first: once this node is a member, its peers send it everything that
@@ -76,7 +75,7 @@ impl Joiner {
 }
 
 /// Returns the reason why a node on which a bootstrap was begun does not join `cluster`.
-fn begun(plan: &FoundingPlan, cluster: ClusterId) -> Refusal {
+fn bootstrap_refusal(plan: &BootstrapPlan, cluster: ClusterId) -> Refusal {
     let reason = if plan.cluster_id == cluster.to_bytes().as_slice() {
         "the bootstrap of this cluster was started on this node but has not finished; run \
          `holdfast cluster init` again"
@@ -125,9 +124,13 @@ mod tests {
     #[test]
     fn a_founder_finishes_its_own_cluster_and_keeps_its_directory() {
         let cluster_id = ClusterId(7).to_bytes().to_vec().into();
-        let plan = FoundingPlan { cluster_id, ..FoundingPlan::default() };
-        assert!(begun(&plan, ClusterId(7)).reason.contains("run `holdfast cluster init` again"));
-        assert!(begun(&plan, ClusterId(8)).reason.contains("empty data directory"));
+        let plan = BootstrapPlan { cluster_id, ..BootstrapPlan::default() };
+        assert!(
+            bootstrap_refusal(&plan, ClusterId(7))
+                .reason
+                .contains("run `holdfast cluster init` again")
+        );
+        assert!(bootstrap_refusal(&plan, ClusterId(8)).reason.contains("empty data directory"));
     }
 
     #[test]

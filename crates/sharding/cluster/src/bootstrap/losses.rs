@@ -1,15 +1,15 @@
-//! Finishes a bootstrap during which founders have lost their data.
+//! Finishes a bootstrap during which initial nodes have lost their data.
 //!
-//! The founders are the initial nodes, listed in `cluster.founders`. The bootstrap plan assigns
-//! each of them a node id, and each range a first leader, which initializes the range's Raft group.
-//! A founder is *lost* if it has restarted with an empty data directory since the plan was made.
+//! `cluster.founders` lists the initial nodes. The bootstrap plan assigns each of them a node id,
+//! and each range a first leader, which initializes the range's Raft group. An initial node is
+//! *lost* if it has restarted with an empty data directory since the plan was made.
 //!
 //! Invariants:
-//! * A lost founder never gets its id again, and the stored plan never changes.
+//! * A lost initial node never gets its id again, and the stored plan never changes.
 //! * If a range's first leader is lost, all its remaining replicas initialize the range. One would
-//!   not be enough, because a replica refuses if it has already voted for the lost founder. Several
-//!   are safe: they begin with the same members, and nothing is committed before a majority has
-//!   elected one.
+//!   not be enough, because a replica refuses if it has already voted for the lost initial node.
+//!   Several are safe: they begin with the same members, and nothing is committed before a majority
+//!   has elected one.
 //! * A bootstrap in which a range has lost its majority is not finished, so no client can have
 //!   written to its cluster.
 
@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 
 use futures_util::future::try_join_all;
 use holdfast_gateway::api::ApiError;
-use holdfast_wire::system::v1::FoundingPlan;
+use holdfast_wire::system::v1::FoundingPlan as BootstrapPlan;
 
 use super::{Bootstrap, PlanError, refused};
 
@@ -26,13 +26,14 @@ pub(super) const START_OVER: &str = "if the cluster has never been used, stop al
                                      their data directories, and start them again";
 
 impl Bootstrap {
-    /// Returns the ids of the founders that have lost their data; none without `cluster.founders`.
+    /// Returns the ids of the initial nodes that have lost their data; none without
+    /// `cluster.founders`.
     ///
     /// # Errors
-    /// A founder does not respond, or a range has lost its majority.
-    pub(super) async fn lost_founders(
+    /// An initial node does not respond, or a range has lost its majority.
+    pub(super) async fn lost_initial_nodes(
         &self,
-        plan: &FoundingPlan,
+        plan: &BootstrapPlan,
     ) -> Result<BTreeSet<u64>, PlanError> {
         let mut lost = BTreeSet::new();
         if self.context.founders.is_empty() {
@@ -74,11 +75,12 @@ impl Bootstrap {
         Ok(lost)
     }
 
-    /// Whether the founder `node` of `plan` has lost its data directory since the plan was made. It
-    /// may have voted under that id, so it must not get it again. It joins as a new node instead.
+    /// Whether the initial node `node` of `plan` has lost its data directory since the plan was
+    /// made. It may have voted under that id, so it must not get it again. It joins as a new node
+    /// instead.
     async fn has_lost_its_data(
         &self,
-        plan: &FoundingPlan,
+        plan: &BootstrapPlan,
         node: u64,
         address: &str,
     ) -> Result<bool, ApiError> {
@@ -100,7 +102,7 @@ impl Bootstrap {
 }
 
 /// Returns a range of `plan` that has no majority without the `lost` nodes.
-fn without_majority(plan: &FoundingPlan, lost: &BTreeSet<u64>) -> Option<u64> {
+fn without_majority(plan: &BootstrapPlan, lost: &BTreeSet<u64>) -> Option<u64> {
     plan.ranges.iter().find_map(|range| {
         let left = range.replicas.iter().filter(|replica| !lost.contains(&replica.node_id));
         (2 * left.count() <= range.replicas.len()).then_some(range.id)
@@ -109,7 +111,7 @@ fn without_majority(plan: &FoundingPlan, lost: &BTreeSet<u64>) -> Option<u64> {
 
 /// Returns the copy of `plan` for `node`, in which it is the first leader of those of its ranges
 /// that a `lost` node was to lead.
-pub(super) fn plan_for(plan: &FoundingPlan, lost: &BTreeSet<u64>, node: u64) -> FoundingPlan {
+pub(super) fn plan_for(plan: &BootstrapPlan, lost: &BTreeSet<u64>, node: u64) -> BootstrapPlan {
     assert!(!lost.contains(&node), "a lost founder never gets its id again");
     let mut plan = plan.clone();
     for range in &mut plan.ranges {
@@ -128,13 +130,13 @@ mod tests {
     use super::*;
 
     /// Range 0 is on nodes 1 to 3, and range 1 on nodes 3 to 5. The first of each is to lead it.
-    fn plan() -> FoundingPlan {
+    fn plan() -> BootstrapPlan {
         let range = |id, first: u64| {
             let replica = |node_id| v1::Replica { node_id, ..v1::Replica::default() };
             let replicas = (first..first + 3).map(replica).collect();
             v1::Range { id, replicas, leader_node_id: first, ..v1::Range::default() }
         };
-        FoundingPlan { ranges: vec![range(0, 1), range(1, 3)], ..FoundingPlan::default() }
+        BootstrapPlan { ranges: vec![range(0, 1), range(1, 3)], ..BootstrapPlan::default() }
     }
 
     #[test]

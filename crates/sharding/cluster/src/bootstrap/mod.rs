@@ -5,8 +5,9 @@
 //!
 //! # Terms
 //!
-//! * The *founders* are the initial nodes. One of them coordinates the bootstrap.
-//! * The *plan* ([`FoundingPlan`]) has the cluster id, the node ids, and the first ranges.
+//! * The *initial nodes* are the first members, listed in the request or in `cluster.founders`. One
+//!   of them coordinates the bootstrap.
+//! * The *plan* ([`BootstrapPlan`]) has the cluster id, the node ids, and the first ranges.
 //! * A *range* is a shard with its own Raft group. Range 0 stores the cluster's metadata, which
 //!   each node caches as the *cluster map*.
 //! * A *store id* identifies a data directory, so a wiped node has a new one.
@@ -50,9 +51,12 @@ use holdfast_gateway::api::{ApiError, Reply};
 use holdfast_kv::command::{AUTH_TOKEN_KEY_BYTES, Condition};
 use holdfast_model::{ClusterId, ClusterMap, NodeId, RangeId, Splits};
 use holdfast_runtime::Deadline;
-use holdfast_wire::peer::v1::{FoundRequest, FoundResponse, HandshakeResponse};
+use holdfast_wire::peer::v1::{
+    FoundRequest as BootstrapRequest, FoundResponse as BootstrapResponse, HandshakeResponse,
+};
 use holdfast_wire::system::v1::{
-    AuthRecord, Cluster, ClusterVersion, FoundingPlan, KeyspaceRecord, NodeRecord, RangeRecord,
+    AuthRecord, Cluster, ClusterVersion, FoundingPlan as BootstrapPlan, KeyspaceRecord, NodeRecord,
+    RangeRecord,
 };
 use holdfast_wire::v1;
 use prost::Message;
@@ -62,10 +66,10 @@ use crate::shared::Context;
 use crate::shared::first_placement::{self, REPLICATION_FACTOR_DEFAULT, descriptors};
 use crate::system_range::layout::{self, AUTH, CLUSTER, Records, VERSION};
 use crate::system_range::store::put;
-use crate::system_range::{OTHERS_MAX, POLL, map_file};
+use crate::system_range::{POLL, PROPAGATION_TIMEOUT, map_file};
 use crate::versions::{AnnouncedVersions, OLDEST, REACHED_IN_BOOTSTRAP, SPLITS};
 
-pub(crate) use self::founders::Founder;
+pub(crate) use self::founders::AutoBootstrap;
 pub(crate) use self::seeds::Joiner;
 
 /// Maximum number of nodes a cluster can be bootstrapped with.
@@ -80,7 +84,7 @@ fn refused(text: impl Into<String>) -> ApiError {
     ApiError::FailedPrecondition(text.into())
 }
 
-/// A failure to carry out a bootstrap plan.
+/// A failure to execute a bootstrap plan.
 #[derive(Debug, thiserror::Error)]
 #[error("{error}")]
 struct PlanError {
@@ -115,9 +119,8 @@ impl Bootstrap {
         let _ = self.settings.set(settings);
         if self.context.own.membership().is_none() {
             // `expected` is the only cluster that this node may join, if one is configured.
-            // `set_awaited` records what the empty node is waiting for.
             let is_alone = settings.expected.is_none() && self.context.seeds.is_empty();
-            self.context.own.set_awaited(if is_alone {
+            self.context.own.set_wait_reason(if is_alone {
                 seeds::NO_CLUSTER
             } else {
                 "contacting its seeds"
@@ -129,8 +132,8 @@ impl Bootstrap {
         self.settings.get().copied().unwrap_or_default()
     }
 
-    /// Whether this node, while it is empty, waits for the founders to bootstrap a cluster.
-    fn follows_founders(&self) -> bool {
+    /// Whether this node, while it is empty, waits for the initial nodes to bootstrap a cluster.
+    fn awaits_auto_bootstrap(&self) -> bool {
         !self.context.founders.is_empty() && self.settings().expected.is_none()
     }
 
@@ -155,7 +158,7 @@ impl Bootstrap {
                 return Err(refused("this node is already bootstrapping or joining a cluster"));
             };
             let addresses = self.addresses(&request)?;
-            let begun: Option<FoundingPlan> = self.load_plan().await?;
+            let begun: Option<BootstrapPlan> = self.load_plan().await?;
             if let Some(response) = self.response_if_member(&addresses, begun.is_some())? {
                 return Ok(response);
             }
@@ -168,7 +171,7 @@ impl Bootstrap {
                         plan.peer_addresses.join(", ")
                     )));
                 }
-                None => self.decide(addresses, &request).await?,
+                None => self.make_plan(addresses, &request).await?,
             };
             let response = v1::InitResponse {
                 cluster_id: plan.cluster_id.clone(),
@@ -179,7 +182,7 @@ impl Bootstrap {
             let bootstrap = self.clone();
             let work = holdfast_runtime::spawn(async move {
                 let _guard = guard;
-                bootstrap.carry_out(&plan, Deadline::after(BOOTSTRAP_TIMEOUT)).await
+                bootstrap.execute_plan(&plan, Deadline::after(BOOTSTRAP_TIMEOUT)).await
             });
             let unfinished = |reason: &str| ApiError::OutcomeUnknown {
                 reason: format!(
@@ -189,19 +192,19 @@ impl Bootstrap {
             };
             let done = deadline.limit(work).await.map_err(|_| unfinished("timed out"))?;
             done.map_err(|_| unfinished("the node stopped"))?.map_err(|failed| failed.error)?;
-            self.await_readers(deadline).await;
+            self.await_first_maps(deadline).await;
             Ok(response)
         })
     }
 
     /// Waits until the nodes have read range 0, so that they show the effect of the next request.
-    /// Slow nodes are waited for at most twice [`OTHERS_MAX`].
-    async fn await_readers(&self, deadline: Deadline) {
-        let own = deadline.min(Deadline::after(OTHERS_MAX));
+    /// Slow nodes are waited for at most twice [`PROPAGATION_TIMEOUT`].
+    async fn await_first_maps(&self, deadline: Deadline) {
+        let own = deadline.min(Deadline::after(PROPAGATION_TIMEOUT));
         while self.context.map.peek().revision.0 == 0 && !own.has_passed() {
             holdfast_runtime::sleep(POLL).await;
         }
-        self.context.follower.await_others(deadline).await;
+        self.context.metadata_watcher.await_peer_maps(deadline).await;
     }
 
     /// Bootstraps a cluster of this node alone.
@@ -245,7 +248,7 @@ impl Bootstrap {
         let map = self.context.map.load();
         let known: Vec<_> = map.nodes.values().map(|n| n.peer_address.clone()).collect();
         // Others may have joined since.
-        let founders = founders(&self.context.system_range.peek());
+        let founders = initial_addresses(&self.context.system_range.peek());
         if !same_set(&known, addresses) && !same_set(&founders, addresses) {
             return Err(refused(format!(
                 "this node already belongs to cluster {cluster}, whose nodes are {}",
@@ -260,11 +263,11 @@ impl Bootstrap {
     }
 
     /// Probes all named nodes; if all are empty, makes a plan and stores it.
-    async fn decide(
+    async fn make_plan(
         &self,
         addresses: Vec<String>,
         request: &v1::InitRequest,
-    ) -> Result<FoundingPlan, ApiError> {
+    ) -> Result<BootstrapPlan, ApiError> {
         self.settings().check_expected(None)?;
         let probes = addresses.iter().map(|address| self.context.transport.probe(address));
         let responses = try_join_all(probes).await.map_err(ApiError::NotReady)?;
@@ -279,7 +282,7 @@ impl Bootstrap {
         let reached = addresses.iter().zip(&responses);
         try_join_all(reached.map(|(address, response)| self.check_advertised(address, response)))
             .await?;
-        self.check_founders(&addresses, None).await?;
+        self.check_initial_nodes(&addresses, None).await?;
         self.refuse_second_cluster(None).await?;
         let nodes: Vec<v1::Node> = (1..)
             .zip(&responses)
@@ -296,14 +299,14 @@ impl Bootstrap {
             self.settings().check_peer(address, response, version)?;
         }
         let splits = if version >= SPLITS { request.splits().into() } else { Splits::Never };
-        let (beginning, _) = first_placement::beginning(&nodes, factor, splits);
-        let plan = FoundingPlan {
+        let (initial, _) = first_placement::initial_ranges(&nodes, factor, splits);
+        let plan = BootstrapPlan {
             cluster_id: ClusterId(self.context.entropy.u128()).to_bytes().to_vec().into(),
             nodes,
             store_ids: responses.into_iter().map(|a| a.store_id).collect(),
             peer_addresses: addresses,
-            keyspaces: beginning.keyspaces,
-            ranges: beginning.ranges,
+            keyspaces: initial.keyspaces,
+            ranges: initial.ranges,
             replication_factor: factor,
             version,
         };
@@ -336,10 +339,10 @@ impl Bootstrap {
         )))
     }
 
-    /// Carries out a stored plan, unless that was done before; each step can be repeated.
-    async fn carry_out(
+    /// Executes a stored plan, unless that was done before; each step can be repeated.
+    async fn execute_plan(
         self: &Arc<Self>,
-        plan: &FoundingPlan,
+        plan: &BootstrapPlan,
         deadline: Deadline,
     ) -> Result<(), PlanError> {
         // `defect!` is a seeded bug that only tests enable: a finished bootstrap is repeated.
@@ -352,16 +355,16 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Whether range 0 was written. Its ranges may have moved since then: to carry out the plan
-    /// once more would create replicas that were removed, and bootstrap their ranges a second time.
+    /// Whether range 0 was written. Its ranges may have moved since then: to execute the plan once
+    /// more would create replicas that were removed, and bootstrap their ranges a second time.
     async fn is_bootstrapped(
         &self,
-        plan: &FoundingPlan,
+        plan: &BootstrapPlan,
         deadline: Deadline,
     ) -> Result<bool, ApiError> {
         let cluster = self.context.own.membership().map(|(cluster, _)| cluster.to_bytes());
         if cluster.is_none_or(|cluster| plan.cluster_id != cluster.as_slice()) {
-            // The founder joins before it writes range 0.
+            // The coordinating node joins before it writes range 0.
             return Ok(false);
         }
         // A map with a revision was read from range 0.
@@ -388,14 +391,14 @@ impl Bootstrap {
 
     async fn take_steps(
         self: &Arc<Self>,
-        plan: &FoundingPlan,
+        plan: &BootstrapPlan,
         deadline: Deadline,
     ) -> Result<(), PlanError> {
         // The settings may have changed since the plan was stored.
         let has_auth = self.settings().has_auth;
         self.settings().check_expected(ClusterId::from_bytes(&plan.cluster_id))?;
         self.settings().check_auth(has_auth, plan.version)?;
-        let lost = self.lost_founders(plan).await?;
+        let lost = self.lost_initial_nodes(plan).await?;
         let request = |node| request_for(&losses::plan_for(plan, &lost, node), node, has_auth);
         let own_store = self.context.files.store().to_bytes();
         let others = plan.nodes.iter().zip(&plan.store_ids).zip(&plan.peer_addresses);
@@ -409,12 +412,12 @@ impl Bootstrap {
         let own = plan.nodes.iter().zip(&plan.store_ids);
         let own = own.filter(|(_, store)| **store == own_store.as_slice()).map(|(node, _)| node);
         for node in own {
-            self.take_part(request(node.id)).await.map_err(refused)?;
+            self.participate(request(node.id)).await.map_err(refused)?;
         }
         Ok(self.write_initial_records(plan, deadline).await?)
     }
 
-    async fn send_plan(&self, address: &str, request: FoundRequest) -> Result<(), ApiError> {
+    async fn send_plan(&self, address: &str, request: BootstrapRequest) -> Result<(), ApiError> {
         let response = self.context.transport.found(address, request);
         let response = response.map_err(ApiError::NotReady)?.await;
         let response =
@@ -426,7 +429,7 @@ impl Bootstrap {
     }
 
     /// Makes this node part of the cluster: stores map and identity, creates replicas. Repeatable.
-    async fn take_part(&self, request: FoundRequest) -> Result<(), String> {
+    async fn participate(&self, request: BootstrapRequest) -> Result<(), String> {
         let cluster = ClusterId::from_bytes(&request.cluster_id)
             .filter(|c| c.0 != 0)
             .ok_or("the cluster id must be 16 bytes long")?;
@@ -440,11 +443,11 @@ impl Bootstrap {
         }
         self.check_plan(&map, request.version).await.map_err(|e| e.to_string())?;
         self.become_member(map, NodeId(request.node_id)).await?;
-        if !self.follows_founders() {
-            self.context.own.set_awaited("waiting for the bootstrap to finish");
+        if !self.awaits_auto_bootstrap() {
+            self.context.own.set_wait_reason("waiting for the bootstrap to finish");
         }
         // Only now: the version of a node that belongs to another cluster must not change.
-        self.begin_at(request.version).await?;
+        self.adopt_version(request.version).await?;
         self.context.registry.create(request.replicas).await
     }
 
@@ -457,12 +460,12 @@ impl Bootstrap {
             return Ok(());
         }
         let listed: Vec<_> = map.nodes.values().map(|node| node.peer_address.clone()).collect();
-        self.check_founders(&listed, planned).await?;
+        self.check_initial_nodes(&listed, planned).await?;
         self.refuse_second_cluster(planned).await
     }
 
     /// Raises this node to the `version` that its cluster begins at, durably. Repeatable.
-    async fn begin_at(&self, version: u32) -> Result<(), String> {
+    async fn adopt_version(&self, version: u32) -> Result<(), String> {
         let files = self.context.files.clone();
         self.context
             .pool
@@ -477,14 +480,17 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Serves [`FoundRequest`] of another node.
-    pub(crate) async fn on_bootstrap_request(&self, request: FoundRequest) -> FoundResponse {
-        let result = self.take_part(request).await;
+    /// Serves [`BootstrapRequest`] of another node.
+    pub(crate) async fn on_bootstrap_request(
+        &self,
+        request: BootstrapRequest,
+    ) -> BootstrapResponse {
+        let result = self.participate(request).await;
         if let Err(problem) = &result {
             tracing::warn!(problem, "refused to take part in a cluster bootstrap");
         }
         let membership = self.context.own.membership();
-        FoundResponse {
+        BootstrapResponse {
             cluster_id: membership.map(|(c, _)| c.to_bytes().to_vec().into()).unwrap_or_default(),
             node_id: membership.map_or(0, |(_, n)| n.0),
             store_id: self.context.files.store().to_bytes().to_vec().into(),
@@ -497,7 +503,7 @@ impl Bootstrap {
     /// implies that all others exist.
     async fn write_initial_records(
         &self,
-        plan: &FoundingPlan,
+        plan: &BootstrapPlan,
         deadline: Deadline,
     ) -> Result<(), ApiError> {
         loop {
@@ -513,7 +519,7 @@ impl Bootstrap {
 
     async fn write_initial_records_once(
         &self,
-        plan: &FoundingPlan,
+        plan: &BootstrapPlan,
         deadline: Deadline,
     ) -> Result<(), ApiError> {
         let store = self.context.system_range.store()?;
@@ -577,7 +583,7 @@ impl Bootstrap {
     }
 
     /// Reads the plan of a bootstrap that was begun here and is not finished.
-    async fn load_plan(&self) -> Result<Option<FoundingPlan>, ApiError> {
+    async fn load_plan(&self) -> Result<Option<BootstrapPlan>, ApiError> {
         let files = self.context.files.clone();
         self.blocking(move || files.founding()).await
     }
@@ -597,7 +603,7 @@ impl Bootstrap {
         };
         let _guard = self.in_progress.clone().lock_owned().await;
         tracing::info!("resuming the interrupted cluster bootstrap");
-        if let Err(error) = self.carry_out(&plan, Deadline::after(BOOTSTRAP_TIMEOUT)).await {
+        if let Err(error) = self.execute_plan(&plan, Deadline::after(BOOTSTRAP_TIMEOUT)).await {
             tracing::error!(
                 %error,
                 "cannot finish the bootstrap; run `holdfast cluster init` again"
@@ -629,13 +635,13 @@ impl Bootstrap {
             files.join(cluster, node)
         });
         joined.await.map_err(|error| error.to_string())??;
-        self.context.follower.take_map(map);
+        self.context.metadata_watcher.install_map(map);
         Ok(())
     }
 }
 
 /// Returns the peer addresses of the nodes with which the cluster was bootstrapped.
-fn founders(records: &Records) -> Vec<String> {
+fn initial_addresses(records: &Records) -> Vec<String> {
     let founders = records.nodes.values().filter(|record| record.value.joined_at_ms == 0);
     let described = founders.filter_map(|record| record.value.node.as_ref());
     described.map(|node| node.peer_address.clone()).collect()
@@ -671,7 +677,7 @@ fn check_empty(addresses: &[String], responses: &[HandshakeResponse]) -> Result<
     Ok(())
 }
 
-fn cluster_record(plan: &FoundingPlan) -> Cluster {
+fn cluster_record(plan: &BootstrapPlan) -> Cluster {
     let next = |ids: &mut dyn Iterator<Item = u64>| ids.max().map_or(0, |id| id + 1);
     let replicas = plan.ranges.iter().flat_map(|r| r.replicas.iter().map(|r| r.id));
     Cluster {
@@ -685,7 +691,7 @@ fn cluster_record(plan: &FoundingPlan) -> Cluster {
 }
 
 /// Returns the bootstrap request for `node`.
-fn request_for(plan: &FoundingPlan, node: u64, has_auth: bool) -> FoundRequest {
+fn request_for(plan: &BootstrapPlan, node: u64, has_auth: bool) -> BootstrapRequest {
     let map = v1::MapResponse {
         cluster_id: plan.cluster_id.clone(),
         revision: 0,
@@ -696,7 +702,7 @@ fn request_for(plan: &FoundingPlan, node: u64, has_auth: bool) -> FoundRequest {
         has_users: has_auth,
         ..v1::MapResponse::default()
     };
-    FoundRequest {
+    BootstrapRequest {
         cluster_id: plan.cluster_id.clone(),
         node_id: node,
         nodes: plan.nodes.clone(),

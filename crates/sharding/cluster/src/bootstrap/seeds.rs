@@ -5,8 +5,8 @@
 //! they belong to a cluster, it joins that cluster as a new node. A *round* is one probe of all
 //! seeds.
 //!
-//! An unreachable seed may or may not have data. `cluster init` continues without it unless it is a
-//! founder, an initial node in `cluster.founders` (`checks.rs`). An automatic bootstrap waits for
+//! An unreachable seed may or may not have data. `cluster init` continues without it unless it is
+//! one of the initial nodes in `cluster.founders` (`checks.rs`). An automatic bootstrap waits for
 //! it (`founders.rs`).
 
 use std::future::ready;
@@ -53,7 +53,7 @@ pub(super) struct Seed {
 
 /// The results of the rounds so far.
 #[derive(Debug, Default)]
-struct Search {
+struct SeedSearch {
     rounds: usize,
     /// The number of consecutive rounds, up to the latest, that saw a cluster.
     found_in_a_row: usize,
@@ -63,7 +63,7 @@ struct Search {
     refusal: Option<Refusal>,
 }
 
-impl Search {
+impl SeedSearch {
     fn pause(&self) -> Duration {
         let is_refused = self.refusal.as_ref().is_some_and(|refusal| refusal.is_final);
         if is_refused { ROUND_IF_REFUSED } else { ROUND }
@@ -97,15 +97,19 @@ impl Search {
 pub(crate) struct Joiner {
     pub(super) context: Arc<Context>,
     pub(super) bootstrap: Arc<Bootstrap>,
-    search: Search,
+    search: SeedSearch,
 }
 
 impl Joiner {
     pub(crate) fn new(context: &Arc<Context>, bootstrap: &Arc<Bootstrap>) -> Self {
-        Self { context: context.clone(), bootstrap: bootstrap.clone(), search: Search::default() }
+        Self {
+            context: context.clone(),
+            bootstrap: bootstrap.clone(),
+            search: SeedSearch::default(),
+        }
     }
 
-    async fn run_round(&self, search: &mut Search) {
+    async fn run_round(&self, search: &mut SeedSearch) {
         search.rounds += 1;
         let responses: Vec<_> = self.bootstrap.probe_seeds().collect().await;
         let unreachable: Vec<String> = responses.iter().filter_map(|a| a.clone().err()).collect();
@@ -120,11 +124,11 @@ impl Joiner {
         let mut found: Vec<Seed> = responses.into_iter().flatten().flatten().collect();
         // The only cluster that this node may belong to, if one is configured.
         let expected = self.bootstrap.settings().expected;
-        // Record what this node is waiting for, unless it waits for the founders to bootstrap, or
-        // already belongs to a cluster (`membership`).
-        if !self.bootstrap.follows_founders() && self.context.own.membership().is_none() {
-            let reason = awaited(expected, &found, &unreachable);
-            if self.context.own.set_awaited(&*reason) && expected.is_some() {
+        // Record what this node is waiting for, unless it waits for the initial nodes to bootstrap,
+        // or already belongs to a cluster (`membership`).
+        if !self.bootstrap.awaits_auto_bootstrap() && self.context.own.membership().is_none() {
+            let reason = describe_wait(expected, &found, &unreachable);
+            if self.context.own.set_wait_reason(&*reason) && expected.is_some() {
                 tracing::info!(reason, "this node is waiting for its cluster");
             }
         }
@@ -168,7 +172,7 @@ impl ControlLoop for Joiner {
 }
 
 /// Describes what an empty node waits for. `unreachable` has the errors of the unreachable seeds.
-fn awaited(expected: Option<ClusterId>, found: &[Seed], unreachable: &[String]) -> String {
+fn describe_wait(expected: Option<ClusterId>, found: &[Seed], unreachable: &[String]) -> String {
     // The order of the responses must not change the text.
     let is_foreign = |seed: &Seed| expected.is_some_and(|expected| seed.cluster != expected);
     let seed = found.iter().min_by_key(|seed| (is_foreign(seed), &seed.address));
@@ -258,7 +262,7 @@ mod tests {
     #[test]
     fn a_cluster_that_is_found_twice_in_a_row_is_joined_through_each_seed_in_turn() {
         let found = [seed("a", 7), seed("b", 7)];
-        let mut search = Search::default();
+        let mut search = SeedSearch::default();
         let mut look = |found: &[Seed]| {
             search.rounds += 1;
             search.choose(found, false).map(|seed| seed.address.clone())
@@ -272,7 +276,7 @@ mod tests {
 
     #[test]
     fn a_silent_seed_is_waited_for_some_rounds() {
-        let mut search = Search::default();
+        let mut search = SeedSearch::default();
         let chosen =
             [(); ROUNDS_IF_UNREACHABLE].map(|()| search.choose(&[seed("a", 7)], true).is_some());
         assert_eq!(chosen.iter().position(|is_chosen| *is_chosen), Some(ROUNDS_IF_UNREACHABLE - 1));
@@ -280,7 +284,7 @@ mod tests {
 
     #[test]
     fn a_second_cluster_is_noticed_also_if_its_seeds_never_answer_together() {
-        let mut search = Search::default();
+        let mut search = SeedSearch::default();
         for found in [[seed("a", 7)], [seed("a", 7)], [seed("b", 8)]] {
             assert_eq!(several_clusters(&search.clusters), None);
             search.choose(&found, false);
@@ -290,7 +294,7 @@ mod tests {
 
     #[test]
     fn a_refusal_is_news_once_and_slows_the_questions_down_while_nothing_else_helps() {
-        let mut search = Search::default();
+        let mut search = SeedSearch::default();
         let soon = Refusal { reason: "range 0 has no leader".into(), is_final: false };
         let never = Refusal { reason: "finish the upgrade first".into(), is_final: true };
         assert!(search.note(&soon, false) && !search.note(&soon, false));
@@ -302,20 +306,20 @@ mod tests {
     #[test]
     fn a_node_that_was_founded_while_it_asked_has_not_lost_its_data() {
         let lost = Refusal { reason: "it has lost its data".into(), is_final: true };
-        assert!(!Search::default().note(&lost, true));
-        assert!(Search::default().note(&lost, false));
+        assert!(!SeedSearch::default().note(&lost, true));
+        assert!(SeedSearch::default().note(&lost, false));
     }
 
     #[test]
     fn a_bootstrap_is_advised_only_if_no_cluster_can_exist() {
         let (found, unreachable) = ([seed("a", 7), seed("b", 8)], ["c is down".to_owned()]);
-        assert_eq!(awaited(None, &[], &[]), NO_CLUSTER);
+        assert_eq!(describe_wait(None, &[], &[]), NO_CLUSTER);
         for (reason, part) in [
-            (awaited(None, &[], &unreachable), "may have data: c is down"),
-            (awaited(None, &found, &unreachable), "to which a belongs"),
-            (awaited(Some(ClusterId(8)), &found, &[]), "to which b belongs"),
-            (awaited(Some(ClusterId(9)), &found, &[]), "but a belongs to cluster"),
-            (awaited(Some(ClusterId(9)), &[], &[]), "restore a backup"),
+            (describe_wait(None, &[], &unreachable), "may have data: c is down"),
+            (describe_wait(None, &found, &unreachable), "to which a belongs"),
+            (describe_wait(Some(ClusterId(8)), &found, &[]), "to which b belongs"),
+            (describe_wait(Some(ClusterId(9)), &found, &[]), "but a belongs to cluster"),
+            (describe_wait(Some(ClusterId(9)), &[], &[]), "restore a backup"),
         ] {
             assert!(reason.contains(part) && !reason.contains("cluster init"), "{reason}");
         }

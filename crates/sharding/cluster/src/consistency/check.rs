@@ -10,8 +10,7 @@
 //! manual check searches for the records that differ.
 //!
 //! A *range* is a shard. A *member* is one of its replicas, and a member's `Content` is its
-//! digests, with the version of the binary that computed them. `Digests` is the stream of responses
-//! from its node.
+//! digests, with the version of the binary that computed them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -34,9 +33,9 @@ use holdfast_wire::peer::v1::{DigestRequest, DigestResponse, TreeLevel};
 use holdfast_wire::v1;
 use tokio::sync::oneshot;
 
-use super::descent::{Holders, Listing, list_records};
+use super::descent::{DifferingRecords, HeldDigests, list_records};
 use super::digest::DigestReader;
-use super::divergence::{Baseline, Divergence, Verdicts};
+use super::divergence::{ConsistencyVerdicts, Divergence, PriorVerdict};
 use crate::deps::Digests;
 use crate::shared::Context;
 use crate::system_range::layout::Records;
@@ -48,7 +47,7 @@ const ACCEPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of each later response of a replica that is waiting for the entry or reading.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Timeout for the range's log to reach the chosen entry.
-const REACH_MAX: Duration = Duration::from_secs(10);
+const LOG_ADVANCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait for the members' nodes to finish checks of other ranges.
 const RESERVE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The delay between two attempts to reserve the nodes doubles until it is at least this long.
@@ -58,12 +57,12 @@ const PAUSE_MAX_MS: u64 = 32_000;
 const ENTRIES_MAX: usize = 16;
 /// Maximum distance of the chosen entry from the end of the log. The distance grows whenever writes
 /// pass the entry too soon.
-const AHEAD_MAX: u64 = 4_096;
+const ENTRY_DISTANCE_MAX: u64 = 4_096;
 /// Maximum number of comparisons in one check. One is repeated if another verdict on the range was
 /// recorded while it ran.
 const COMPARISONS_MAX: usize = 3;
 /// Interval between two progress reports to the caller of a check.
-const PROGRESS: Duration = Duration::from_millis(500);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Bytes read and to be read, by replica.
 #[derive(Debug, Default)]
@@ -89,33 +88,35 @@ struct ResponseStream {
 }
 
 /// The response stream of each member that has accepted a request, or its failure.
-type ResponseStreams = BTreeMap<ReplicaId, Result<ResponseStream, Failure>>;
+type ResponseStreams = BTreeMap<ReplicaId, Result<ResponseStream, DigestError>>;
 
 /// The reason why a replica returned no digests.
 #[derive(Clone, Debug)]
-enum Failure {
+enum DigestError {
     /// It had already applied the chosen entry.
-    Passed,
+    AlreadyApplied,
     /// Its node reads another replica.
     Busy,
     /// It cannot be compared now.
-    Absent(String),
+    Unavailable(String),
 }
 
-impl Failure {
+impl DigestError {
     /// Whether this failure makes the other replicas' responses useless: either all replicas get a
     /// new request, or the check is periodic and needs every replica.
     fn ends_comparison(&self, is_manual: bool) -> bool {
-        !is_manual || matches!(self, Self::Passed | Self::Busy)
+        !is_manual || matches!(self, Self::AlreadyApplied | Self::Busy)
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for DigestError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Passed => "its replica is not waiting for the log entry chosen for the check",
+            Self::AlreadyApplied => {
+                "its replica is not waiting for the log entry chosen for the check"
+            }
             Self::Busy => "it is busy",
-            Self::Absent(why) => why,
+            Self::Unavailable(why) => why,
         })
     }
 }
@@ -144,14 +145,14 @@ impl HeldState {
 }
 
 /// The digests of a member and its kept state, or the reason why it returned no digests.
-type Read = Result<(Content, Option<HeldState>), Failure>;
+type DigestResult = Result<(Content, Option<HeldState>), DigestError>;
 /// The result of each member.
-type Contents = Vec<(ReplicaId, Read)>;
+type DigestResults = Vec<(ReplicaId, DigestResult)>;
 /// The states that members hold.
 type HeldStates = BTreeMap<ReplicaId, HeldState>;
 
 /// A range with its members at the beginning of a comparison.
-struct Compared<'a> {
+struct ComparedRange<'a> {
     /// The leading replica, on this node.
     hosted: &'a Hosted,
     members: BTreeMap<ReplicaId, NodeId>,
@@ -161,26 +162,26 @@ struct Compared<'a> {
 }
 
 /// A manual check in progress.
-struct Running {
+struct ManualCheck {
     work: BoxFuture<'static, Result<v1::CheckResult, ApiError>>,
     progress: Arc<Progress>,
 }
 
 /// Compares the replicas of the ranges that this node leads.
-pub(crate) struct Checker {
+pub(crate) struct ConsistencyChecker {
     context: Arc<Context>,
     digests: Arc<DigestReader>,
-    verdicts: Arc<Verdicts>,
+    verdicts: Arc<ConsistencyVerdicts>,
     /// For each range led here, the lineages of all members when they last agreed. A lineage is a
     /// number that changes when a replica's node restarts or the replica installs a snapshot.
     agreed: Mutex<BTreeMap<RangeId, BTreeMap<ReplicaId, u64>>>,
 }
 
-impl Checker {
+impl ConsistencyChecker {
     pub(crate) fn new(
         context: &Arc<Context>,
         digests: &Arc<DigestReader>,
-        verdicts: &Arc<Verdicts>,
+        verdicts: &Arc<ConsistencyVerdicts>,
     ) -> Self {
         Self {
             context: context.clone(),
@@ -195,16 +196,16 @@ impl Checker {
         let progress = Arc::new(Progress::default());
         let seen = progress.clone();
         let work = Box::pin(async move { self.check_range(range, true, &seen).await });
-        let next = |running: Option<Running>| async move {
+        let next = |running: Option<ManualCheck>| async move {
             let mut running = running?;
             tokio::select! {
                 result = &mut running.work => Some((result.map(last), None)),
-                () = holdfast_runtime::sleep(PROGRESS) => {
+                () = holdfast_runtime::sleep(PROGRESS_INTERVAL) => {
                     Some((Ok(running.progress.to_response()), Some(running)))
                 }
             }
         };
-        stream::unfold(Some(Running { work, progress }), next).boxed()
+        stream::unfold(Some(ManualCheck { work, progress }), next).boxed()
     }
 
     /// Compares the replicas of a range that is led here. A replica that differs is replaced if
@@ -226,9 +227,9 @@ impl Checker {
                         .await?
                 }
             };
-            let baseline = Baseline::of(&records, range);
+            let prior = PriorVerdict::of(&records, range);
             drop(records);
-            if let Some(result) = self.check_once(range, baseline, is_manual, progress).await? {
+            if let Some(result) = self.check_once(range, prior, is_manual, progress).await? {
                 return Ok(result);
             }
         }
@@ -240,11 +241,11 @@ impl Checker {
     }
 
     /// Compares the replicas once and records the verdict. Returns `None`, and records nothing, if
-    /// another verdict was recorded since `baseline`.
+    /// another verdict was recorded since `prior`.
     async fn check_once(
         &self,
         range: RangeId,
-        mut baseline: Baseline,
+        mut prior: PriorVerdict,
         is_manual: bool,
         progress: &Progress,
     ) -> Result<Option<v1::CheckResult>, ApiError> {
@@ -261,7 +262,7 @@ impl Checker {
             // Nothing to compare with, and nothing that could differ.
             0 | 1 => {
                 let result = v1::CheckResult { replicas: 1, ..v1::CheckResult::default() };
-                return Ok(self.verdicts.forget_difference(&baseline).await.ok().map(|()| result));
+                return Ok(self.verdicts.forget_difference(&prior).await.ok().map(|()| result));
             }
             _ => self.compare(&hosted, members, is_manual, progress).await?,
         };
@@ -272,7 +273,7 @@ impl Checker {
         };
         // The range may change meanwhile, so the remedy is chosen afterwards.
         let listings = if is_manual {
-            self.search(&compared, holds, &mut baseline, progress).await
+            self.search(&compared, holds, &mut prior, progress).await
         } else {
             BTreeMap::new()
         };
@@ -284,7 +285,7 @@ impl Checker {
                 let lineages = compared.contents.iter().map(|(id, found)| (*id, found.lineage));
                 self.agreed.lock().insert(range, lineages.collect());
                 tracing::debug!(%range, replicas = result.replicas, "replicas are equal");
-                Ok(self.verdicts.forget_difference(&baseline).await.ok().map(|()| result))
+                Ok(self.verdicts.forget_difference(&prior).await.ok().map(|()| result))
             }
             Judgement::Incomplete => Ok(Some(result)),
             Judgement::Incomparable => {
@@ -302,7 +303,7 @@ impl Checker {
                 let divergence =
                     Divergence { range, replicas, agreeing, differences, remedy, last_replacement };
                 let differences = divergence.differences.clone();
-                let reported = self.verdicts.report_difference(divergence, baseline).await.ok();
+                let reported = self.verdicts.report_difference(divergence, prior).await.ok();
                 Ok(reported.map(|consequence| v1::CheckResult {
                     differences,
                     consequence,
@@ -316,11 +317,11 @@ impl Checker {
     /// recorded first, because the search takes long and stops if the caller leaves.
     async fn search(
         &self,
-        compared: &Compared<'_>,
+        compared: &ComparedRange<'_>,
         holds: HeldStates,
-        baseline: &mut Baseline,
+        prior: &mut PriorVerdict,
         progress: &Progress,
-    ) -> BTreeMap<ReplicaId, Listing> {
+    ) -> BTreeMap<ReplicaId, DifferingRecords> {
         let Judgement::Different { replicas, model, .. } = self.judge_contents(compared, false)
         else {
             return BTreeMap::new();
@@ -339,9 +340,9 @@ impl Checker {
             last_replacement: 0,
         };
         if !holds.is_empty() {
-            self.verdicts.report_preliminary(preliminary, baseline).await;
+            self.verdicts.report_preliminary(preliminary, prior).await;
         }
-        let holders: Holders<'_> =
+        let holders: HeldDigests<'_> =
             holds.keys().map(|id| (*id, &compared.contents[id].digests[..])).collect();
         let read = |replica: ReplicaId, level: &Level| {
             let node = compared.members[&replica];
@@ -361,10 +362,11 @@ impl Checker {
         node: NodeId,
         request: DigestRequest,
         progress: &Progress,
-    ) -> Result<Subtrees, Failure> {
+    ) -> Result<Subtrees, DigestError> {
         let replica = ReplicaId(request.replica_id);
         let mut responses = self.send_request(node, request).await?.later;
-        let subtrees = follow(replica, &mut responses, progress).await?.subtrees.into_iter();
+        let subtrees =
+            await_final_response(replica, &mut responses, progress).await?.subtrees.into_iter();
         let subtrees = subtrees.map(|one| {
             (one.prefix, Subtree { hash: one.hash, records: one.records, key: one.key })
         });
@@ -373,7 +375,7 @@ impl Checker {
 
     /// Judges a comparison. Periodic checks may replace one replica a day, so this also returns the
     /// revision of the record of the last replacement.
-    async fn judgement(&self, compared: &Compared<'_>, is_manual: bool) -> (Judgement, u64) {
+    async fn judgement(&self, compared: &ComparedRange<'_>, is_manual: bool) -> (Judgement, u64) {
         let judgement = self.judge_contents(compared, false);
         if !matches!(&judgement, Judgement::Different { remedy: Ok(_), .. }) {
             return (judgement, 0);
@@ -394,7 +396,7 @@ impl Checker {
         if records.allows_moves() { Ok(()) } else { Err(OLD_VERSION.to_owned()) }
     }
 
-    fn judge_contents(&self, compared: &Compared<'_>, is_spent: bool) -> Judgement {
+    fn judge_contents(&self, compared: &ComparedRange<'_>, is_spent: bool) -> Judgement {
         let (range, membership) =
             (compared.hosted.group.range, compared.hosted.replica.membership());
         let agreed = self.agreed.lock().get(&range).cloned().unwrap_or_default();
@@ -418,7 +420,7 @@ impl Checker {
         members: BTreeMap<ReplicaId, NodeId>,
         is_manual: bool,
         progress: &Progress,
-    ) -> Result<(Compared<'a>, HeldStates), ApiError> {
+    ) -> Result<(ComparedRange<'a>, HeldStates), ApiError> {
         let range = hosted.group.range;
         let mut reservations = self.reserve_nodes(range, &members, is_manual).await?;
         let mut ahead = 1;
@@ -426,18 +428,22 @@ impl Checker {
             let absent = obstacles(&members, &reservations);
             if !is_manual && !absent.is_empty() {
                 let contents = BTreeMap::new();
-                return Ok((Compared { hosted, members, contents, absent }, HeldStates::new()));
+                return Ok((
+                    ComparedRange { hosted, members, contents, absent },
+                    HeldStates::new(),
+                ));
             }
             progress.0.lock().clear();
             let found = self.compare_at(hosted, &members, ahead, is_manual, progress).await?;
-            if found.iter().any(|(_, content)| matches!(content, Err(Failure::Busy))) {
+            if found.iter().any(|(_, content)| matches!(content, Err(DigestError::Busy))) {
                 // Its reservation has expired, or it had none because it did not respond in time.
                 drop(reservations);
                 reservations = self.reserve_nodes(range, &members, is_manual).await?;
                 continue;
             }
-            if found.iter().any(|(_, content)| matches!(content, Err(Failure::Passed))) {
-                ahead = (8 * ahead).min(AHEAD_MAX);
+            if found.iter().any(|(_, content)| matches!(content, Err(DigestError::AlreadyApplied)))
+            {
+                ahead = (8 * ahead).min(ENTRY_DISTANCE_MAX);
                 continue;
             }
             let (mut contents, mut absent) = (BTreeMap::new(), Vec::new());
@@ -452,7 +458,7 @@ impl Checker {
                     Err(failure) => absent.push(format!("node {}: {failure}", node.0)),
                 }
             }
-            return Ok((Compared { hosted, members, contents, absent }, holds));
+            return Ok((ComparedRange { hosted, members, contents, absent }, holds));
         }
         Err(ApiError::NotReady("the replicas could not be compared at the same log entry".into()))
     }
@@ -508,17 +514,17 @@ impl Checker {
         ahead: u64,
         is_manual: bool,
         progress: &Progress,
-    ) -> Result<Contents, ApiError> {
+    ) -> Result<DigestResults, ApiError> {
         let last = hosted.replica.status().last_log.map_or(0, |index| index.0);
         let index = LogIndex(last + ahead);
         let streams = self.send_to_all(hosted.group.range, members, index, is_manual).await;
-        let ends = |failure: &Failure| failure.ends_comparison(is_manual);
+        let ends = |failure: &DigestError| failure.ends_comparison(is_manual);
         if streams.values().any(|responses| responses.as_ref().is_err_and(ends)) {
             let failed =
                 streams.into_iter().filter_map(|(id, responses)| Some((id, responses.err()?)));
             return Ok(failed.map(|(id, failure)| (id, Err(failure))).collect());
         }
-        reach(hosted, index).await?;
+        advance_log_to(hosted, index).await?;
         let read = streams.into_iter().map(|(replica, responses)| async move {
             let content = match responses {
                 Ok(responses) => content(replica, index, responses.later, progress).await,
@@ -544,18 +550,18 @@ impl Checker {
         &self,
         node: NodeId,
         request: DigestRequest,
-    ) -> Result<ResponseStream, Failure> {
+    ) -> Result<ResponseStream, DigestError> {
         let mut later = if node == self.context.own.id() {
             self.digests.clone().digest_here(request)
         } else if self.context.transport.is_connected(node) {
-            self.context.transport.digest(node, request).map_err(Failure::Absent)?
+            self.context.transport.digest(node, request).map_err(DigestError::Unavailable)?
         } else {
-            return Err(Failure::Absent("it is unreachable".into()));
+            return Err(DigestError::Unavailable("it is unreachable".into()));
         };
         let first = next(&mut later, ACCEPT_TIMEOUT).await?;
         match first.state() {
-            DigestState::Passed => Err(Failure::Passed),
-            DigestState::Busy => Err(Failure::Busy),
+            DigestState::Passed => Err(DigestError::AlreadyApplied),
+            DigestState::Busy => Err(DigestError::Busy),
             DigestState::Unspecified | DigestState::Done => {
                 Ok(ResponseStream { version: first.version, later })
             }
@@ -566,9 +572,10 @@ impl Checker {
 /// Whether to retry the reservation because nodes are busy. A periodic check retries only if all
 /// other members can be compared.
 fn is_worth_waiting(reservations: &ResponseStreams, is_manual: bool) -> bool {
-    let is_busy =
-        |reservation: &Result<ResponseStream, Failure>| matches!(reservation, Err(Failure::Busy));
-    let is_able = |reservation: &Result<ResponseStream, Failure>| {
+    let is_busy = |reservation: &Result<ResponseStream, DigestError>| {
+        matches!(reservation, Err(DigestError::Busy))
+    };
+    let is_able = |reservation: &Result<ResponseStream, DigestError>| {
         is_busy(reservation)
             || reservation.as_ref().is_ok_and(|responses| responses.version == VERSION)
     };
@@ -577,7 +584,7 @@ fn is_worth_waiting(reservations: &ResponseStreams, is_manual: bool) -> bool {
 
 /// Returns a message for each member that this node cannot compare.
 fn obstacles(members: &BTreeMap<ReplicaId, NodeId>, streams: &ResponseStreams) -> Vec<String> {
-    let obstacle = |(replica, responses): (&ReplicaId, &Result<ResponseStream, Failure>)| {
+    let obstacle = |(replica, responses): (&ReplicaId, &Result<ResponseStream, DigestError>)| {
         let why = match responses {
             Ok(responses) if responses.version == VERSION => return None,
             Ok(responses) => format!("it runs version {}", responses.version),
@@ -588,9 +595,9 @@ fn obstacles(members: &BTreeMap<ReplicaId, NodeId>, streams: &ResponseStreams) -
     streams.iter().filter_map(obstacle).collect()
 }
 
-/// Whether a check that met an obstacle is retried before the next interval. It is not once reading
-/// has begun, because every attempt would cost as much again.
-pub(super) fn is_repeated(obstacle: &str, progress: &Progress) -> bool {
+/// Whether a check that could not compare all replicas is retried before the next interval. It is
+/// not once reading has begun, because every attempt would cost as much again.
+pub(super) fn should_retry(obstacle: &str, progress: &Progress) -> bool {
     !obstacle.is_empty() && progress.0.lock().is_empty()
 }
 
@@ -606,24 +613,27 @@ fn last(result: v1::CheckResult) -> v1::CheckResponse {
 }
 
 /// Waits for the next response of a replica.
-async fn next(responses: &mut Digests, time_limit: Duration) -> Result<DigestResponse, Failure> {
-    let absent = |why: &str| Failure::Absent(why.to_owned());
+async fn next(
+    responses: &mut Digests,
+    time_limit: Duration,
+) -> Result<DigestResponse, DigestError> {
+    let absent = |why: &str| DigestError::Unavailable(why.to_owned());
     let response = holdfast_runtime::timeout(time_limit, responses.next()).await;
     let response = response.map_err(|_| absent("it is not responding"))?;
     match response.ok_or_else(|| absent("it aborted the check"))? {
         Ok(response) => Ok(response),
         // A node of an earlier release does not know the RPC, and returns an empty error.
         Err(why) if why.is_empty() => Err(absent("it runs an older version")),
-        Err(why) => Err(Failure::Absent(why)),
+        Err(why) => Err(DigestError::Unavailable(why)),
     }
 }
 
 /// Reads replicas at the same time. The first failure that ends the comparison is the last result,
 /// and the other nodes stop reading.
 async fn read_together(
-    mut reading: FuturesUnordered<impl Future<Output = (ReplicaId, Read)>>,
+    mut reading: FuturesUnordered<impl Future<Output = (ReplicaId, DigestResult)>>,
     is_manual: bool,
-) -> Contents {
+) -> DigestResults {
     let mut found = Vec::new();
     while let Some((replica, content)) = reading.next().await {
         let is_over = content.as_ref().is_err_and(|failure| failure.ends_comparison(is_manual));
@@ -641,18 +651,18 @@ async fn content(
     index: LogIndex,
     mut responses: Digests,
     progress: &Progress,
-) -> Read {
+) -> DigestResult {
     let DigestResponse { digests, version, lineage, held, .. } =
-        follow(replica, &mut responses, progress).await?;
+        await_final_response(replica, &mut responses, progress).await?;
     Ok((Content { digests, version, lineage }, held.then(|| HeldState::new(index, responses))))
 }
 
 /// Records a replica's progress until it has read everything, and returns its final response.
-async fn follow(
+async fn await_final_response(
     replica: ReplicaId,
     responses: &mut Digests,
     progress: &Progress,
-) -> Result<DigestResponse, Failure> {
+) -> Result<DigestResponse, DigestError> {
     loop {
         let response = next(responses, RESPONSE_TIMEOUT).await?;
         match response.state() {
@@ -661,16 +671,16 @@ async fn follow(
                 progress.0.lock().insert(replica, bytes);
             }
             DigestState::Done => return Ok(response),
-            DigestState::Passed => return Err(Failure::Passed),
-            DigestState::Busy => return Err(Failure::Busy),
+            DigestState::Passed => return Err(DigestError::AlreadyApplied),
+            DigestState::Busy => return Err(DigestError::Busy),
         }
     }
 }
 
 /// Advances the log of a range that is led here to `index`. If clients do not write enough, it
 /// proposes entries that only remove keys that have expired anyway.
-async fn reach(hosted: &Hosted, index: LogIndex) -> Result<(), ApiError> {
-    let deadline = Deadline::after(REACH_MAX);
+async fn advance_log_to(hosted: &Hosted, index: LogIndex) -> Result<(), ApiError> {
+    let deadline = Deadline::after(LOG_ADVANCE_TIMEOUT);
     let command = Command::single(Expire { keys_max: 1 });
     while hosted.replica.reader().point().index < index {
         let proposed = hosted.replica.propose(&command, deadline).await;
@@ -684,11 +694,11 @@ async fn reach(hosted: &Hosted, index: LogIndex) -> Result<(), ApiError> {
 /// Returns the parts in which the replicas differ from the reference replica `model`, and their
 /// listed records. `before` is the span of the range before the comparison.
 fn differences(
-    compared: &Compared<'_>,
+    compared: &ComparedRange<'_>,
     before: Option<Span>,
     replicas: &BTreeSet<ReplicaId>,
     model: Option<ReplicaId>,
-    mut listings: BTreeMap<ReplicaId, Listing>,
+    mut listings: BTreeMap<ReplicaId, DifferingRecords>,
 ) -> Vec<v1::Difference> {
     let span = compared.hosted.range_config().map(|config| config.span);
     // After a split, it is not known of which span the digests are.
@@ -744,7 +754,7 @@ mod tests {
         let mut streams: ResponseStreams =
             members.keys().map(|id| (*id, responses(VERSION))).collect();
         assert_eq!(obstacles(&members, &streams), Vec::<String>::new());
-        streams.insert(ReplicaId(2), Err(Failure::Absent("it does not answer".into())));
+        streams.insert(ReplicaId(2), Err(DigestError::Unavailable("it does not answer".into())));
         streams.insert(ReplicaId(3), responses("0.0.1"));
         let expected = ["node 12: it does not answer", "node 13: it runs version 0.0.1"];
         assert_eq!(obstacles(&members, &streams), expected);
@@ -755,12 +765,12 @@ mod tests {
         let responses = |version: &str| {
             Ok(ResponseStream { version: version.to_owned(), later: stream::pending().boxed() })
         };
-        let absent = || Err(Failure::Absent("it does not answer".into()));
-        let is_worth = |others: [Result<ResponseStream, Failure>; 2], is_manual| {
-            let all = others.into_iter().chain([Err(Failure::Busy)]);
+        let absent = || Err(DigestError::Unavailable("it does not answer".into()));
+        let is_worth = |others: [Result<ResponseStream, DigestError>; 2], is_manual| {
+            let all = others.into_iter().chain([Err(DigestError::Busy)]);
             is_worth_waiting(&(1..).map(ReplicaId).zip(all).collect(), is_manual)
         };
-        assert!(is_worth([responses(VERSION), Err(Failure::Busy)], false));
+        assert!(is_worth([responses(VERSION), Err(DigestError::Busy)], false));
         assert!(!is_worth([responses(VERSION), absent()], false));
         assert!(!is_worth([responses(VERSION), responses("0.0.1")], false));
         assert!(is_worth([responses(VERSION), absent()], true));
@@ -770,13 +780,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn no_replica_is_read_on_once_another_one_has_ended_the_comparison() {
-        let ends = |failure: Failure, is_manual| async move {
+        let ends = |failure: DigestError, is_manual| async move {
             let reads = [pending().boxed(), ready((ReplicaId(2), Err(failure))).boxed()];
             let read = read_together(reads.into_iter().collect(), is_manual);
             holdfast_runtime::timeout(RESPONSE_TIMEOUT, read).await.is_ok()
         };
-        assert!(ends(Failure::Passed, true).await && ends(Failure::Busy, true).await);
-        let absent = || Failure::Absent("it gave up".into());
+        assert!(
+            ends(DigestError::AlreadyApplied, true).await && ends(DigestError::Busy, true).await
+        );
+        let absent = || DigestError::Unavailable("it gave up".into());
         assert!(ends(absent(), false).await);
         assert!(!ends(absent(), true).await, "the others are compared without it");
     }
@@ -784,10 +796,10 @@ mod tests {
     #[test]
     fn a_comparison_that_has_read_replicas_waits_for_its_next_turn() {
         let progress = Progress::default();
-        assert!(is_repeated("node 3: it does not answer", &progress));
-        assert!(!is_repeated("", &progress));
+        assert!(should_retry("node 3: it does not answer", &progress));
+        assert!(!should_retry("", &progress));
         progress.0.lock().insert(ReplicaId(1), (0, 100));
-        assert!(!is_repeated("node 3: it gave up", &progress));
+        assert!(!should_retry("node 3: it gave up", &progress));
     }
 
     #[test]

@@ -20,39 +20,39 @@ use holdfast_wire::v1;
 use holdfast_wire::v1::record_difference::{Change, Kind};
 
 /// Longest time by which the search delays the verdict.
-const DESCENT_MAX: Duration = Duration::from_secs(30 * 60);
+const DESCENT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// The reason why nodes of version 0.2.0 take no part.
 const UNSUPPORTED: &str = "a node runs a version that cannot list records; finish the upgrade";
 
 /// The digests of the replicas that hold their states.
-pub(super) type Holders<'a> = BTreeMap<ReplicaId, &'a [u64]>;
+pub(super) type HeldDigests<'a> = BTreeMap<ReplicaId, &'a [u64]>;
 /// Requests a level from a replica. The error is a text for operators.
 pub(super) type ReadLevel<'a> =
     dyn Fn(ReplicaId, &Level) -> BoxFuture<'a, Result<Subtrees, String>> + Send + Sync + 'a;
 
 /// The records in which a replica differs, or the reason why they are not known.
-pub(super) struct Listing(Result<(ReplicaId, Differences), String>);
+pub(super) struct DifferingRecords(Result<(ReplicaId, Differences), String>);
 
 /// Searches the records of the `differing` replicas. Each is compared with a *reference*: a replica
 /// of the agreeing majority or, without a majority, the first replica from which it differs.
 pub(super) async fn list_records(
-    holders: &Holders<'_>,
+    holders: &HeldDigests<'_>,
     differing: &BTreeSet<ReplicaId>,
     has_majority: bool,
     read: &ReadLevel<'_>,
-) -> BTreeMap<ReplicaId, Listing> {
+) -> BTreeMap<ReplicaId, DifferingRecords> {
     let reference = |replica: &ReplicaId| {
         let own = holders.get(replica)?;
         let mut others = holders.iter().filter(|(_, other)| *other != own).map(|(id, _)| *id);
         others.find(|other| !has_majority || !differing.contains(other))
     };
     let pairs = differing.iter().filter_map(|replica| Some([*replica, reference(replica)?]));
-    let parties: Holders<'_> = pairs.flatten().map(|id| (id, holders[&id])).collect();
-    let found = holdfast_runtime::timeout(DESCENT_MAX, descend(&parties, read)).await;
+    let parties: HeldDigests<'_> = pairs.flatten().map(|id| (id, holders[&id])).collect();
+    let found = holdfast_runtime::timeout(DESCENT_TIMEOUT, descend(&parties, read)).await;
     let found = found.unwrap_or_else(|_| {
         Err(format!(
             "the search took more than {} minutes; increase engine.check_bytes_per_second",
-            DESCENT_MAX.as_secs() / 60
+            DESCENT_TIMEOUT.as_secs() / 60
         ))
     });
     let list = |replica: &ReplicaId| {
@@ -60,12 +60,12 @@ pub(super) async fn list_records(
         let (descent, leaves) = found.as_ref().map_err(String::clone)?;
         Ok((reference, descent.differences(&leaves[&reference], &leaves[replica])))
     };
-    differing.iter().map(|replica| (*replica, Listing(list(replica)))).collect()
+    differing.iter().map(|replica| (*replica, DifferingRecords(list(replica)))).collect()
 }
 
 /// Returns the finished descent, and the leaves of each of the replicas (`parties`) being compared.
 async fn descend(
-    parties: &Holders<'_>,
+    parties: &HeldDigests<'_>,
     read: &ReadLevel<'_>,
 ) -> Result<(Descent, BTreeMap<ReplicaId, Subtrees>), String> {
     let mut descent = Descent::new(&parties.values().copied().collect::<Vec<_>>());
@@ -79,7 +79,7 @@ async fn descend(
     }
 }
 
-impl Listing {
+impl DifferingRecords {
     /// Returns the replica with which this one was compared.
     pub(super) fn reference(&self) -> Option<ReplicaId> {
         self.0.as_ref().ok().map(|(reference, _)| *reference)

@@ -30,7 +30,7 @@ use crate::versions::VERSION;
 
 /// Longest wait for the choice of an entry, and then for the entry: a replica that needs longer is
 /// too far behind.
-const ENTRY_MAX: Duration = Duration::from_secs(60);
+const ENTRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest wait for the captured state to be flushed from memtables to tables.
 const FLUSH_MAX: Duration = Duration::from_secs(300);
 /// Time between two steps; each reads what the rate allows in this time.
@@ -106,10 +106,10 @@ struct Reading {
 }
 
 /// The next response, and the stage that follows it.
-type Next = Result<(DigestResponse, Stage), String>;
+type StageResult = Result<(DigestResponse, Stage), String>;
 
 /// Returns the final response to a request that the leader has to retry.
-fn retry_response(state: State) -> Next {
+fn retry_response(state: State) -> StageResult {
     Ok((DigestResponse { state: state.into(), ..DigestResponse::default() }, Stage::Finished))
 }
 
@@ -152,8 +152,8 @@ impl DigestReader {
 
 /// Expires a reservation for which the leader has chosen no entry. Once it has chosen one, that
 /// request keeps the reservation alive.
-async fn expire(_reservation: Arc<Reservation>) -> Next {
-    holdfast_runtime::sleep(ENTRY_MAX).await;
+async fn expire(_reservation: Arc<Reservation>) -> StageResult {
+    holdfast_runtime::sleep(ENTRY_TIMEOUT).await;
     Err("the leader did not choose a log entry for the check in time".into())
 }
 
@@ -167,7 +167,7 @@ fn check_disk_space(reader: &DigestReader) -> Result<(), String> {
 }
 
 /// Starts a request: reserves the node, captures the state after an entry, or reads a level.
-fn begin(reader: Arc<DigestReader>, request: &DigestRequest) -> Next {
+fn begin(reader: Arc<DigestReader>, request: &DigestRequest) -> StageResult {
     // Fail early, before the other replicas capture and flush their states in vain.
     check_disk_space(&reader)?;
     let range = RangeId(request.range_id);
@@ -243,8 +243,8 @@ impl Reading {
         DigestResponse { read_bytes, total_bytes, ..DigestResponse::default() }
     }
 
-    async fn wait(self, captured: BoxFuture<'static, Option<Digester>>) -> Next {
-        match holdfast_runtime::timeout(ENTRY_MAX, captured).await {
+    async fn wait(self, captured: BoxFuture<'static, Option<Digester>>) -> StageResult {
+        match holdfast_runtime::timeout(ENTRY_TIMEOUT, captured).await {
             Ok(Some(digester)) => Ok((self.progress(), Stage::Reading(self, Box::new(digester)))),
             Ok(None) => retry_response(State::Passed),
             Err(_) => Err("its replica is too far behind".into()),
@@ -263,7 +263,7 @@ impl Reading {
         Ok(held)
     }
 
-    async fn read_on(mut self, mut digester: Box<Digester>) -> Next {
+    async fn read_on(mut self, mut digester: Box<Digester>) -> StageResult {
         let held = self.check_limits()?;
         // Reading from memtables would pin them until the end, and new writes need that memory.
         if !digester.leave_memory() {
@@ -288,14 +288,14 @@ impl Reading {
     }
 
     /// Keeps the state until the leader drops the response stream, or a limit is reached.
-    async fn hold(self, _tree: Arc<MerkleTree>) -> Next {
+    async fn hold(self, _tree: Arc<MerkleTree>) -> StageResult {
         loop {
             holdfast_runtime::sleep(HELD_STEP).await;
             self.check_limits()?;
         }
     }
 
-    async fn read_level(mut self, level: Box<LevelReader>) -> Next {
+    async fn read_level(mut self, level: Box<LevelReader>) -> StageResult {
         self.check_limits()?;
         let (level, subtrees) = self.step(level, LevelReader::read_on).await?;
         let Some(subtrees) = subtrees else {

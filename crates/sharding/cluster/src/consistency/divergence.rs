@@ -8,7 +8,7 @@
 //! replica.
 //!
 //! A comparison can take hours, and its node can stall. So a verdict is recorded only if no other
-//! verdict on the range was recorded since before the comparison began: see [`Baseline`].
+//! verdict on the range was recorded since before the comparison began: see [`PriorVerdict`].
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ const REPLACEMENT_EVERY: Duration = Duration::from_secs(24 * 3600);
 /// The verdict on a range that was recorded before a comparison began. It is about an earlier log
 /// entry, so it is the only one that the comparison may replace or delete.
 #[derive(Debug)]
-pub(crate) struct Baseline {
+pub(crate) struct PriorVerdict {
     range: RangeId,
     /// Absent if no difference was recorded.
     record: Option<Versioned<DivergenceRecord>>,
@@ -51,9 +51,9 @@ pub(crate) struct Baseline {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Superseded;
 
-impl Baseline {
-    /// Returns the baseline of a comparison that has not begun yet. `records` is this node's copy
-    /// of range 0. If it lags, the verdict may be [`Superseded`] needlessly.
+impl PriorVerdict {
+    /// Returns the prior verdict of a comparison that has not begun yet. `records` is this node's
+    /// copy of range 0. If it lags, the verdict may be [`Superseded`] needlessly.
     pub(crate) fn of(records: &Records, range: RangeId) -> Self {
         Self { range, record: records.divergences.get(&range).cloned(), as_of: records.revision }
     }
@@ -111,8 +111,8 @@ impl Divergence {
 
     /// Returns the conditions and the writes of the transaction that records this verdict, and its
     /// consequence as a text for operators.
-    fn writes(&self, baseline: &Baseline, now_ms: u64) -> (Vec<Compare>, Vec<TxnStep>, String) {
-        let known = &baseline.record.clone().map(|record| record.value).unwrap_or_default();
+    fn writes(&self, prior: &PriorVerdict, now_ms: u64) -> (Vec<Compare>, Vec<TxnStep>, String) {
+        let known = &prior.record.clone().map(|record| record.value).unwrap_or_default();
         let distrusted = self.distrusted(known);
         let consequence = self.consequence(distrusted);
         let record = DivergenceRecord {
@@ -121,7 +121,7 @@ impl Divergence {
             distrusted_replica_id: distrusted.map_or(0, |replica| replica.0),
             agreeing_replica_ids: self.agreeing.iter().map(|replica| replica.0).collect(),
         };
-        let mut compares = baseline.compares();
+        let mut compares = prior.compares();
         // Nothing would ever delete the record of a range that was dropped meanwhile.
         compares.push(exists(layout::range_key(self.range)));
         let mut steps = vec![put_step(layout::divergence_key(self.range), record.encode_to_vec())];
@@ -138,11 +138,11 @@ impl Divergence {
 }
 
 /// Reads and writes the results of comparisons in range 0.
-pub struct Verdicts {
+pub struct ConsistencyVerdicts {
     context: Arc<Context>,
 }
 
-impl Verdicts {
+impl ConsistencyVerdicts {
     pub(crate) fn new(context: &Arc<Context>) -> Self {
         Self { context: context.clone() }
     }
@@ -172,10 +172,10 @@ impl Verdicts {
     pub(crate) async fn report_difference(
         self: &Arc<Self>,
         divergence: Divergence,
-        baseline: Baseline,
+        prior: PriorVerdict,
     ) -> Result<String, Superseded> {
         let verdicts = self.clone();
-        let work = async move { verdicts.record_difference(divergence, &baseline).await };
+        let work = async move { verdicts.record_difference(divergence, &prior).await };
         let unknown = |_| {
             Ok("it is unknown whether a replica will be replaced: the node is stopping".to_owned())
         };
@@ -183,33 +183,37 @@ impl Verdicts {
     }
 
     /// Records a difference whose remedy is not chosen yet, unless the range has a record already.
-    /// The text in place of the remedy must identify the comparison: `baseline` advances only to a
+    /// The text in place of the remedy must identify the comparison: `prior` advances only to a
     /// record with that text, so the final verdict replaces no other.
-    pub(crate) async fn report_preliminary(&self, divergence: Divergence, baseline: &mut Baseline) {
-        if baseline.record.is_some() {
+    pub(crate) async fn report_preliminary(
+        &self,
+        divergence: Divergence,
+        prior: &mut PriorVerdict,
+    ) {
+        if prior.record.is_some() {
             return;
         }
-        let Ok(consequence) = self.record_difference(divergence, baseline).await else { return };
+        let Ok(consequence) = self.record_difference(divergence, prior).await else { return };
         let deadline = Deadline::after(ACCESS_TIMEOUT);
         let Ok(records) = self.context.system_range.current_records(true, deadline).await else {
             return;
         };
-        let current = Baseline::of(&records, baseline.range);
+        let current = PriorVerdict::of(&records, prior.range);
         if current.record.as_ref().is_some_and(|one| one.value.sentence.ends_with(&consequence)) {
-            *baseline = current;
+            *prior = current;
         }
     }
 
     async fn record_difference(
         &self,
         mut divergence: Divergence,
-        baseline: &Baseline,
+        prior: &PriorVerdict,
     ) -> Result<String, Superseded> {
-        let mut written = self.write_difference(&divergence, baseline).await;
+        let mut written = self.write_difference(&divergence, prior).await;
         if matches!(written, Ok(None)) {
             // The leader of another range may have found a difference at the same time.
             divergence.remedy = Err(Doubt::Spent.to_string());
-            written = self.write_difference(&divergence, baseline).await;
+            written = self.write_difference(&divergence, prior).await;
         }
         let consequence = match written {
             Ok(consequence) => consequence,
@@ -231,10 +235,10 @@ impl Verdicts {
     async fn write_difference(
         &self,
         divergence: &Divergence,
-        baseline: &Baseline,
+        prior: &PriorVerdict,
     ) -> Result<Option<String>, ApiError> {
         let now_ms = millis(self.context.clock.wall());
-        let (compares, steps, consequence) = divergence.writes(baseline, now_ms);
+        let (compares, steps, consequence) = divergence.writes(prior, now_ms);
         let deadline = Deadline::after(ACCESS_TIMEOUT);
         let is_written =
             self.context.system_range.store()?.transact(compares, steps, deadline).await?;
@@ -242,9 +246,9 @@ impl Verdicts {
     }
 
     /// Deletes the record of a difference that has gone.
-    pub(crate) async fn forget_difference(&self, baseline: &Baseline) -> Result<(), Superseded> {
-        let range = baseline.range;
-        if baseline.record.is_none() {
+    pub(crate) async fn forget_difference(&self, prior: &PriorVerdict) -> Result<(), Superseded> {
+        let range = prior.range;
+        if prior.record.is_none() {
             let is_recorded = self.context.system_range.peek().divergences.contains_key(&range);
             return if is_recorded { Err(Superseded) } else { Ok(()) };
         }
@@ -254,7 +258,7 @@ impl Verdicts {
         }
         let deadline = Deadline::after(ACCESS_TIMEOUT);
         let deleted = async {
-            self.context.system_range.store()?.transact(baseline.compares(), steps, deadline).await
+            self.context.system_range.store()?.transact(prior.compares(), steps, deadline).await
         };
         match deleted.await {
             Ok(true) => {}
@@ -318,9 +322,9 @@ mod tests {
         }
     }
 
-    fn baseline(value: &DivergenceRecord) -> Baseline {
+    fn prior(value: &DivergenceRecord) -> PriorVerdict {
         let record = Some(Versioned { value: value.clone(), revision: 5 });
-        Baseline { range: RangeId(4), record, as_of: 9 }
+        PriorVerdict { range: RangeId(4), record, as_of: 9 }
     }
 
     #[test]
@@ -329,9 +333,9 @@ mod tests {
         assert_eq!(divergence(3, Ok(1_003)).distrusted(&new), Ok(ReplicaId(1_003)));
         assert_eq!(divergence(3, Err("it moves")).distrusted(&new), Err("it moves"));
         let known = DivergenceRecord { distrusted_replica_id: 1_003, ..new };
-        let (_, _, consequence) = divergence(3, Err("it moves")).writes(&baseline(&known), 0);
+        let (_, _, consequence) = divergence(3, Err("it moves")).writes(&prior(&known), 0);
         assert_eq!(consequence, "the replica on node 3 is being replaced");
-        let (_, _, consequence) = divergence(2, Err("it moves")).writes(&baseline(&known), 0);
+        let (_, _, consequence) = divergence(2, Err("it moves")).writes(&prior(&known), 0);
         assert_eq!(consequence, "no replica is replaced: it moves");
     }
 
@@ -339,9 +343,9 @@ mod tests {
     fn a_replica_is_replaced_only_if_no_other_was_since_the_verdict() {
         let known = DivergenceRecord::default();
         let last = at_revision(Bytes::from_static(layout::REPLACEMENT), 7);
-        let (compares, steps, _) = divergence(3, Ok(1_003)).writes(&baseline(&known), 0);
+        let (compares, steps, _) = divergence(3, Ok(1_003)).writes(&prior(&known), 0);
         assert!(compares.contains(&last) && steps.len() == 2, "{compares:?}");
-        let (compares, steps, _) = divergence(3, Err("it moves")).writes(&baseline(&known), 0);
+        let (compares, steps, _) = divergence(3, Err("it moves")).writes(&prior(&known), 0);
         assert!(!compares.contains(&last) && steps.len() == 1, "{compares:?}");
     }
 

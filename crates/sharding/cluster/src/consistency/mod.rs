@@ -29,10 +29,10 @@ mod divergence;
 mod quarantine;
 mod schedule;
 
-pub(crate) use check::Checker;
+pub(crate) use check::ConsistencyChecker;
 pub(crate) use digest::DigestReader;
-pub use divergence::Verdicts;
+pub use divergence::ConsistencyVerdicts;
 #[cfg(test)]
-pub(crate) use divergence::{Baseline, Divergence, Superseded};
+pub(crate) use divergence::{Divergence, PriorVerdict, Superseded};
 pub(crate) use quarantine::Quarantine;
 pub(crate) use schedule::CheckScheduler;

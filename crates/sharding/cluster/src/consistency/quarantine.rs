@@ -2,26 +2,25 @@
 //!
 //! A consistency check compares the replicas of a range (shard). It records such a replica as
 //! *distrusted* in the cluster's metadata, of which `Records` is a copy. The replica's own node
-//! reads that record and enforces it. `hosted` is a replica on this node, and `Transfers` transfers
-//! leaderships.
+//! reads that record and enforces it. `hosted` is a replica on this node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use holdfast_model::{NodeId, ReplicaId};
 
-use crate::leaders::Transfers;
+use crate::leaders::LeaderTransfers;
 use crate::shared::Context;
 use crate::system_range::layout::Records;
 
 /// Keeps divergent replicas of this node from serving their data.
 pub(crate) struct Quarantine {
     context: Arc<Context>,
-    transfers: Arc<Transfers>,
+    transfers: Arc<LeaderTransfers>,
 }
 
 impl Quarantine {
-    pub(crate) fn new(context: &Arc<Context>, transfers: &Arc<Transfers>) -> Self {
+    pub(crate) fn new(context: &Arc<Context>, transfers: &Arc<LeaderTransfers>) -> Self {
         Self { context: context.clone(), transfers: transfers.clone() }
     }
 
@@ -44,7 +43,7 @@ impl Quarantine {
             let differing = records.divergences.get(range).map(|record| &record.value.replica_ids);
             let differing = differing.map(Vec::as_slice).unwrap_or_default();
             let members = hosted.replica.membership().members;
-            let is_short = |node: &NodeId| self.context.fitness.has_less_room(*node);
+            let is_short = |node: &NodeId| self.context.fitness.has_less_disk_space(*node);
             let short = members.values().copied().filter(is_short).collect();
             for to in
                 successors(&members, differing, &self.transfers.staying_voters(hosted), &short)

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use holdfast_model::RangeId;
 
-use super::check::{Checker, Progress, is_repeated, is_unpublished};
+use super::check::{ConsistencyChecker, Progress, is_unpublished, should_retry};
 use crate::control::{ControlLoop, Trigger};
 use crate::own_node::Phase;
 use crate::shared::Context;
@@ -31,14 +31,14 @@ const RETRY: Duration = Duration::from_secs(600);
 /// The loop that starts the periodic checks.
 pub(crate) struct CheckScheduler {
     context: Arc<Context>,
-    checker: Arc<Checker>,
+    checker: Arc<ConsistencyChecker>,
     schedule: Schedule,
     /// For each child range, the revision of its parent's verdict that last caused a check.
     suspects: BTreeMap<RangeId, u64>,
 }
 
 impl CheckScheduler {
-    pub(crate) fn new(context: &Arc<Context>, checker: &Arc<Checker>) -> Self {
+    pub(crate) fn new(context: &Arc<Context>, checker: &Arc<ConsistencyChecker>) -> Self {
         Self {
             context: context.clone(),
             checker: checker.clone(),
@@ -100,7 +100,7 @@ impl ControlLoop for CheckScheduler {
                 Err(error) => error.to_string(),
             };
             // Retry only if the check failed before any replica began to read its data.
-            if is_repeated(&obstacle, &progress) {
+            if should_retry(&obstacle, &progress) {
                 tracing::debug!(%range, obstacle, "replicas are compared later");
                 self.schedule.postpone(range, self.context.clock.wall() + RETRY.min(interval));
             }

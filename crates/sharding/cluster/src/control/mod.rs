@@ -94,7 +94,7 @@ impl Driver {
 
     /// Runs a loop until it exits or the node stops.
     pub(crate) async fn run(mut self, mut control: impl ControlLoop, stop: Stop) {
-        let mut rounds = self.rounds.follow();
+        let mut rounds = self.rounds.subscribe();
         let mut trigger = control.first_trigger();
         while trigger != Trigger::Exit {
             let triggered = async {
@@ -123,7 +123,7 @@ impl Driver {
         match trigger {
             Trigger::Now | Trigger::Exit => {}
             Trigger::After(delay) => sleep(delay).await,
-            Trigger::Tick(delay) => self.rounds.rest(delay).await,
+            Trigger::Tick(delay) => self.rounds.sleep_aligned(delay).await,
             Trigger::Round => rounds.due().await,
             Trigger::RoundOrMapChange => tokio::select! {
                 biased;

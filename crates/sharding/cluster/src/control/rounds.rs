@@ -29,7 +29,7 @@ impl Rounds {
     }
 
     /// Subscribes one loop to the rounds.
-    pub(crate) fn follow(&self) -> RoundSubscription {
+    pub(crate) fn subscribe(&self) -> RoundSubscription {
         RoundSubscription(self.due.subscribe())
     }
 
@@ -50,7 +50,7 @@ impl Rounds {
     }
 
     /// Sleeps for about `time`, a multiple of [`TICK`], until the node wakes up anyway.
-    pub(crate) async fn rest(&self, time: Duration) {
+    pub(crate) async fn sleep_aligned(&self, time: Duration) {
         holdfast_runtime::sleep(until_poll(self.clock.monotonic(), time)).await;
     }
 }
@@ -85,7 +85,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_loop_that_is_busy_misses_no_round() {
         let rounds = Rounds::new(Arc::new(holdfast_env::sim::SimClock::default()));
-        let mut following = rounds.follow();
+        let mut following = rounds.subscribe();
         rounds.begin();
         rounds.begin();
         following.due().await;

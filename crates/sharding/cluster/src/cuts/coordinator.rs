@@ -30,10 +30,10 @@ use holdfast_wire::v1;
 use tokio::sync::{Mutex, Semaphore};
 
 use super::pace::{
-    HOLD_MAX, Hold, RETRY_DELAYS, SPLIT_WAITS_MAX, STEP_TIMEOUTS, cut_time_ms, micros,
+    CutTimeouts, HOLD_MAX, RETRY_DELAYS, SPLIT_WAITS_MAX, STEP_TIMEOUTS, cut_time_ms, micros,
 };
-use super::scope::{Scope, system_unavailable};
-use super::steps::Steps;
+use super::scope::{CutScope, system_unavailable};
+use super::steps::StepSender;
 use crate::backups::marks_kept_ms;
 use crate::shared::Context;
 use crate::system_range::layout::Records;
@@ -50,10 +50,10 @@ const RETRY_AFTER: Duration = Duration::from_millis(250);
 const UNAVAILABLE_MAX: Duration = Duration::from_secs(10);
 
 /// Takes cuts while this node leads range 0.
-pub(super) struct Coordinator {
+pub(super) struct CutCoordinator {
     context: Arc<Context>,
     /// Sends the steps of an attempt to the leaders of the ranges.
-    steps: Arc<Steps>,
+    steps: Arc<StepSender>,
     /// Limits the cuts in progress to [`CUTS_WAITING_MAX`].
     permits: Semaphore,
     /// Held for a whole attempt, so that only one runs. It is released between attempts, so that a
@@ -63,7 +63,7 @@ pub(super) struct Coordinator {
 
 /// The use of a cut.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(super) enum CutPurpose {
     /// For each of its writes, the cut contains all writes that caused it. It also has the current
     /// value of each range's replicated clock, by which keys and leases expire.
     Backup,
@@ -76,15 +76,15 @@ pub(super) enum Purpose {
 #[derive(Debug, Default)]
 struct SharedState {
     /// The adaptive timeout after which closed gates open by themselves.
-    hold: Hold,
+    timeouts: CutTimeouts,
     /// The wall-clock time of the last valid cut.
     wall_ms: u64,
 }
 
 /// The progress of one request.
-struct Job<'a> {
+struct CutJob<'a> {
     request: &'a v1::CutRequest,
-    purpose: Purpose,
+    purpose: CutPurpose,
     deadline: Deadline,
     /// The number of failed attempts, except for those counted in `split_waits`.
     failures: u32,
@@ -110,7 +110,7 @@ struct Marks {
     ranges: Vec<CutRange>,
 }
 
-impl Job<'_> {
+impl CutJob<'_> {
     /// Returns the deadline of a step that begins now.
     fn step(&self) -> Deadline {
         self.step_with(Duration::ZERO)
@@ -142,8 +142,8 @@ impl Job<'_> {
     }
 }
 
-impl Coordinator {
-    pub(super) fn new(context: &Arc<Context>, steps: &Arc<Steps>) -> Self {
+impl CutCoordinator {
+    pub(super) fn new(context: &Arc<Context>, steps: &Arc<StepSender>) -> Self {
         Self {
             context: context.clone(),
             steps: steps.clone(),
@@ -159,13 +159,13 @@ impl Coordinator {
     pub(super) async fn cut(
         &self,
         request: &v1::CutRequest,
-        purpose: Purpose,
+        purpose: CutPurpose,
         deadline: Deadline,
     ) -> Result<Option<v1::CutResponse>, ApiError> {
         let _permit = self.permits.try_acquire().map_err(|_| overloaded())?;
         let leave_out_deadline = Deadline::after(UNAVAILABLE_MAX.min(deadline.remaining() / 2));
         let may_leave_out = request.all_available && request.keyspaces.is_empty();
-        let mut job = Job {
+        let mut job = CutJob {
             request,
             purpose,
             deadline,
@@ -211,22 +211,22 @@ impl Coordinator {
     async fn attempt(
         &self,
         system: &Hosted,
-        job: &mut Job<'_>,
+        job: &mut CutJob<'_>,
         shared: &mut SharedState,
     ) -> Result<v1::CutResponse, ApiError> {
         let current = system.replica.read(&ReadRequest::new(ReadLevel::Lease, job.step())).await;
         let current = current.map_err(|_| system_unavailable())?.point.revision;
         let records = self.records_at(system, current, job).await?;
-        let planned = Scope::of(&records, job.request, &job.left_out)?;
+        let planned = CutScope::of(&records, job.request, &job.left_out)?;
         let keep_ms = match job.purpose {
-            Purpose::Backup => self.keep_ms(job.request, &records),
-            Purpose::Scan => 0,
+            CutPurpose::Backup => self.keep_ms(job.request, &records),
+            CutPurpose::Scan => 0,
         };
-        let marks = self.mark(&planned, keep_ms, job, &mut shared.hold).await?;
+        let marks = self.mark(&planned, keep_ms, job, &mut shared.timeouts).await?;
         let of_system = marks.ranges.iter().find(|range| range.range_id == 0);
         let point = of_system.and_then(|range| range.span?.point).ok_or_else(system_unavailable)?;
         let records = self.records_at(system, Revision(point.revision), job).await?;
-        let scope = Scope::of(&records, job.request, &job.left_out)?;
+        let scope = CutScope::of(&records, job.request, &job.left_out)?;
         let spans = scope.spans(&marks.ranges)?;
         let mut keyspaces = scope.keyspaces;
         for keyspace in &mut keyspaces {
@@ -234,7 +234,7 @@ impl Coordinator {
             let count = up_to(keyspace.id + 1) - up_to(keyspace.id);
             keyspace.ranges = u32::try_from(count).unwrap_or(u32::MAX);
         }
-        shared.hold.note_valid(Duration::from_micros(job.paused_us));
+        shared.timeouts.note_valid(Duration::from_micros(job.paused_us));
         shared.wall_ms = cut_time_ms(shared.wall_ms, marks.wall_ms);
         Ok(v1::CutResponse {
             cluster_id: self.context.own.cluster().to_bytes().to_vec().into(),
@@ -263,21 +263,21 @@ impl Coordinator {
     /// Closes the gates of all ranges of `scope`, and then commits a mark in each range.
     async fn mark(
         &self,
-        scope: &Scope,
+        scope: &CutScope,
         keep_ms: u64,
-        job: &mut Job<'_>,
-        hold: &mut Hold,
+        job: &mut CutJob<'_>,
+        timeouts: &mut CutTimeouts,
     ) -> Result<Marks, ApiError> {
         // A new ID for each attempt, so that a late step of an earlier one finds no gate.
         let cut_id = self.context.entropy.u64().max(1);
-        let drain_us = micros(hold.for_drain());
+        let drain_us = micros(timeouts.for_drain());
         let prepare = CutPrepare { range_ids: Vec::new(), cut_id, drain_us };
-        let leaders = self.steps.prepare(scope, prepare, job.step_with(hold.for_drain())).await;
+        let leaders = self.steps.prepare(scope, prepare, job.step_with(timeouts.for_drain())).await;
         let assignment = leaders.assignment();
-        let mut held = hold.for_attempt(leaders.round_trip);
-        if job.purpose == Purpose::Scan {
+        let mut held = timeouts.for_attempt(leaders.round_trip);
+        if job.purpose == CutPurpose::Scan {
             // Like a drain, it has to wait for commits.
-            held = held.max(hold.for_drain());
+            held = held.max(timeouts.for_drain());
         }
         let complete = scope.check_leaders(|id| leaders.state(id)).and_then(|()| {
             scope.check_splits(|id| leaders.state(id)).inspect_err(|_| job.waits_for_split = true)
@@ -311,14 +311,14 @@ impl Coordinator {
         job.paused_us = job.paused_us.max(opened.paused_us);
         scope.check_step(&closed.failures)?;
         if opened.failures.iter().any(|failure| failure.expired) {
-            hold.note_expired(held);
+            timeouts.note_expired(held);
         }
         scope.check_step(&opened.failures)?;
-        scope.check_transactions(&opened.ranges).inspect_err(|_| hold.note_undrained())?;
+        scope.check_transactions(&opened.ranges).inspect_err(|_| timeouts.note_undrained())?;
         // Only a leader that took the first step is known to have applied all earlier terms.
         let is_new =
             |now: &CutRange| leaders.state(now.range_id).is_none_or(|it| it.term != now.term);
-        if job.purpose == Purpose::Scan && opened.ranges.iter().any(is_new) {
+        if job.purpose == CutPurpose::Scan && opened.ranges.iter().any(is_new) {
             return Err(ApiError::NotReady("a leader changed during the cut".into()));
         }
         let wall_ms = millis(wall);
@@ -330,7 +330,7 @@ impl Coordinator {
         &self,
         system: &Hosted,
         revision: Revision,
-        job: &Job<'_>,
+        job: &CutJob<'_>,
     ) -> Result<Arc<Records>, ApiError> {
         let copy = self.context.system_range.load();
         if copy.revision == revision.0 {

@@ -54,11 +54,11 @@ use holdfast_wire::peer::v1::cut_step_request::Step;
 use holdfast_wire::peer::v1::{CutStepRequest, CutStepResponse};
 use holdfast_wire::v1;
 
-use self::coordinator::{Coordinator, Purpose};
-use self::pace::before;
-use self::participant::Participant;
+use self::coordinator::{CutCoordinator, CutPurpose};
+use self::pace::with_response_margin;
+use self::participant::CutParticipant;
 use self::sharing::SharedCuts;
-use self::steps::Steps;
+use self::steps::StepSender;
 use crate::shared::Context;
 
 /// Interval at which a node that waits for a cut checks which node leads range 0.
@@ -67,21 +67,21 @@ const LEADER_POLL: Duration = Duration::from_millis(50);
 /// Serves the requests for cuts, and the steps that other nodes send.
 pub(crate) struct Cuts {
     context: Arc<Context>,
-    participant: Arc<Participant>,
+    participant: Arc<CutParticipant>,
     /// Sends the coordinator's steps to the participants.
-    steps: Arc<Steps>,
-    coordinator: Coordinator,
+    steps: Arc<StepSender>,
+    coordinator: CutCoordinator,
     /// Lets concurrent snapshot scans share one cut.
     shared: SharedCuts,
 }
 
 impl Cuts {
     pub(crate) fn new(context: &Arc<Context>) -> Self {
-        let participant = Arc::new(Participant::new(context));
-        let steps = Arc::new(Steps::new(context, &participant));
+        let participant = Arc::new(CutParticipant::new(context));
+        let steps = Arc::new(StepSender::new(context, &participant));
         Self {
             context: context.clone(),
-            coordinator: Coordinator::new(context, &steps),
+            coordinator: CutCoordinator::new(context, &steps),
             shared: SharedCuts::new(),
             participant,
             steps,
@@ -112,7 +112,7 @@ impl Cuts {
         deadline: Deadline,
     ) -> Result<v1::CutResponse, ApiError> {
         // Shorten the deadline, so that the reason for a failure reaches the client in time.
-        let deadline = before(deadline);
+        let deadline = with_response_margin(deadline);
         loop {
             let cut = match self.system_leader() {
                 Some(node) if node == self.context.own.id() => {
@@ -156,12 +156,12 @@ impl Cuts {
     ) -> Result<Option<v1::CutResponse>, ApiError> {
         match request {
             Step::Coordinate(request) => {
-                self.coordinator.cut(request, Purpose::Backup, deadline).await
+                self.coordinator.cut(request, CutPurpose::Backup, deadline).await
             }
             Step::Share(keyspace) if self.system_leader() == Some(self.context.own.id()) => {
                 let request =
                     v1::CutRequest { keyspaces: vec![keyspace.clone()], ..<_>::default() };
-                let take = Box::pin(self.coordinator.cut(&request, Purpose::Scan, deadline));
+                let take = Box::pin(self.coordinator.cut(&request, CutPurpose::Scan, deadline));
                 self.shared.next(keyspace, deadline, take).await
             }
             _ => Ok(None),

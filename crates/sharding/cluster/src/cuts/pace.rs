@@ -49,14 +49,14 @@ const STEP_BACK_MS_MAX: u64 = 60_000;
 
 /// The time after which gates open by themselves. It carries over from one cut to the next.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Hold {
+pub(super) struct CutTimeouts {
     /// The hold that earlier attempts suggest.
     learned: Duration,
     /// The same for decisions, which are held back from the first step.
     drain: Duration,
 }
 
-impl Hold {
+impl CutTimeouts {
     /// Returns the hold for an attempt whose slowest node is `round_trip` away.
     pub(super) fn for_attempt(self, round_trip: Duration) -> Duration {
         let measured = round_trip.saturating_mul(HOLD_ROUND_TRIPS).min(FIRST_HOLD_MAX);
@@ -88,7 +88,7 @@ impl Hold {
 }
 
 /// Returns the deadline for work whose result has to reach another process by `deadline`.
-pub(super) fn before(deadline: Deadline) -> Deadline {
+pub(super) fn with_response_margin(deadline: Deadline) -> Deadline {
     let remaining = deadline.remaining();
     Deadline::after(remaining.saturating_sub((remaining / 10).min(RESPONSE_MAX)))
 }
@@ -114,13 +114,13 @@ mod tests {
 
     #[test]
     fn hold_is_three_round_trips_within_its_bounds() {
-        let holds = [0, 3, 40, 5_000].map(|trip| Hold::default().for_attempt(ms(trip)));
+        let holds = [0, 3, 40, 5_000].map(|trip| CutTimeouts::default().for_attempt(ms(trip)));
         assert_eq!(holds, [10, 10, 120, 1_000].map(ms));
     }
 
     #[test]
     fn hold_grows_until_a_slow_node_fits_and_then_shrinks() {
-        let mut hold = Hold::default();
+        let mut hold = CutTimeouts::default();
         let mut tried = Vec::new();
         while hold.for_attempt(ms(1)) < ms(100) {
             tried.push(hold.for_attempt(ms(1)));
@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn long_hold_ends_with_the_slowness_that_caused_it() {
-        let mut hold = Hold::default();
+        let mut hold = CutTimeouts::default();
         hold.note_expired(HOLD_MAX);
         let holds = [5_000, 500, 1].map(|paused| {
             hold.note_valid(ms(paused));
@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn few_cuts_of_a_slow_cluster_need_a_second_attempt() {
-        let mut hold = Hold::default();
+        let mut hold = CutTimeouts::default();
         let mut failures = 0;
         for _ in 0..200 {
             while hold.for_attempt(ms(1)) < ms(100) {

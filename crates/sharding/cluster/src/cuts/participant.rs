@@ -41,20 +41,20 @@ use crate::shared::Context;
 const CUTS_REMEMBERED_MAX: usize = 16;
 
 /// Executes the steps of cuts on this node's replicas.
-pub(super) struct Participant {
+pub(super) struct CutParticipant {
     /// The node's shared services. `registry` has its replicas, and `cut_pause` stops leader
     /// balancing during a cut.
     context: Arc<Context>,
     /// The latest cuts by ID, each with its gate while that is closed. Every cut has its own gate,
     /// so a late step of one cannot open or close another. A lock, because steps arrive on any
     /// thread.
-    cuts: Mutex<VecDeque<(u64, Option<Closed>)>>,
+    cuts: Mutex<VecDeque<(u64, Option<ClosedGate>)>>,
     /// The holds on decisions of the latest cuts, until their gates open.
     drains: Mutex<VecDeque<(u64, Vec<DecisionHold>)>>,
 }
 
 /// A closed gate with the marks that wait for it.
-struct Closed {
+struct ClosedGate {
     gate: Gate,
     /// The time of the close, on the monotonic clock.
     since: Duration,
@@ -63,7 +63,7 @@ struct Closed {
     marks: Vec<(RangeId, PendingMark)>,
 }
 
-impl Participant {
+impl CutParticipant {
     pub(super) fn new(context: &Arc<Context>) -> Self {
         Self { context: context.clone(), cuts: Mutex::default(), drains: Mutex::default() }
     }
@@ -147,7 +147,7 @@ impl Participant {
         self.context.cut_pause.begin();
         let hold = Duration::from_micros(close.hold_us).min(HOLD_MAX);
         let since = self.context.clock.monotonic();
-        let mut closed = Closed { gate: Gate::new(hold), since, hold, marks: Vec::new() };
+        let mut closed = ClosedGate { gate: Gate::new(hold), since, hold, marks: Vec::new() };
         // The range retains the data at this mark for `keep_ms`, on behalf of the `holder`, a
         // backup schedule. Of that holder's other marks, it keeps only that of `retain_cut`.
         let kept = Mark {
@@ -193,7 +193,7 @@ impl Participant {
         let mut response = CutStepResponse::default();
         // Decisions that continue now are queued behind the marks.
         self.drains.lock().retain(|(id, _)| *id != open.cut_id);
-        let Some(Closed { gate, since, hold, marks }) = self.take(open.cut_id) else {
+        let Some(ClosedGate { gate, since, hold, marks }) = self.take(open.cut_id) else {
             return response;
         };
         response.elapsed_us =
@@ -252,7 +252,7 @@ impl Participant {
     }
 
     /// Removes the gate of a cut, if it is closed.
-    fn take(&self, id: u64) -> Option<Closed> {
+    fn take(&self, id: u64) -> Option<ClosedGate> {
         self.remember(id);
         self.cuts.lock().iter_mut().find(|(known, _)| *known == id)?.1.take()
     }

@@ -39,7 +39,7 @@ const NO_QUORUM: &str = "it has no reachable leader with a quorum";
 
 /// The requested keyspaces and their ranges, as of one revision of range 0.
 #[derive(Debug)]
-pub(super) struct Scope {
+pub(super) struct CutScope {
     /// By name.
     pub(super) keyspaces: Vec<v1::Keyspace>,
     /// The requested keyspaces that are left out because a range has no leader or rejects clients.
@@ -54,7 +54,7 @@ pub(super) struct Scope {
     exportable: BTreeSet<u64>,
 }
 
-impl Scope {
+impl CutScope {
     /// Selects the keyspaces of `request`, except those with the IDs `left_out`. Those that are
     /// being created or dropped do not exist for clients.
     ///
@@ -308,13 +308,13 @@ mod tests {
         records
     }
 
-    fn scope(names: &[&str]) -> Result<Scope, ApiError> {
+    fn scope(names: &[&str]) -> Result<CutScope, ApiError> {
         let keyspaces = names.iter().map(|name| (*name).to_owned()).collect();
-        Scope::of(&records(), &v1::CutRequest { keyspaces, ..<_>::default() }, &BTreeSet::new())
+        CutScope::of(&records(), &v1::CutRequest { keyspaces, ..<_>::default() }, &BTreeSet::new())
     }
 
-    fn all_of(records: &Records) -> Scope {
-        Scope::of(records, &v1::CutRequest::default(), &BTreeSet::new()).unwrap()
+    fn all_of(records: &Records) -> CutScope {
+        CutScope::of(records, &v1::CutRequest::default(), &BTreeSet::new()).unwrap()
     }
 
     fn marked(range_id: u64, start: u64, end: u64) -> CutRange {

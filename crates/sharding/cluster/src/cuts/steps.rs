@@ -23,16 +23,16 @@ use holdfast_wire::peer::v1::{
     CutClose, CutFailure, CutOpen, CutPrepare, CutRange, CutStepRequest, CutStepResponse,
 };
 
-use super::pace::before;
-use super::participant::Participant;
-use super::scope::Scope;
+use super::pace::with_response_margin;
+use super::participant::CutParticipant;
+use super::scope::CutScope;
 use crate::shared::Context;
 
 /// Delivers steps to this node and to others.
-pub(super) struct Steps {
+pub(super) struct StepSender {
     context: Arc<Context>,
     /// Executes the steps on this node.
-    participant: Arc<Participant>,
+    participant: Arc<CutParticipant>,
 }
 
 /// The leaders that responded to the first step.
@@ -57,8 +57,8 @@ pub(super) struct Responses {
 /// The IDs of the ranges that each node leads.
 pub(super) type Assignment = BTreeMap<NodeId, Vec<u64>>;
 
-impl Steps {
-    pub(super) fn new(context: &Arc<Context>, participant: &Arc<Participant>) -> Self {
+impl StepSender {
+    pub(super) fn new(context: &Arc<Context>, participant: &Arc<CutParticipant>) -> Self {
         Self { context: context.clone(), participant: participant.clone() }
     }
 
@@ -67,7 +67,7 @@ impl Steps {
     /// is the step without its ranges.
     pub(super) async fn prepare(
         &self,
-        scope: &Scope,
+        scope: &CutScope,
         prepare: CutPrepare,
         deadline: Deadline,
     ) -> Leaders {
@@ -84,7 +84,7 @@ impl Steps {
     /// Asks all nodes for the ranges of `scope` that `leaders` lacks.
     async fn find_leaders(
         &self,
-        scope: &Scope,
+        scope: &CutScope,
         prepare: CutPrepare,
         leaders: &mut Leaders,
         deadline: Deadline,
@@ -158,7 +158,7 @@ impl Steps {
         }
         let request = CutStepRequest {
             cluster_id: self.context.own.cluster().to_bytes().to_vec().into(),
-            timeout_ms: millis(before(deadline).remaining()),
+            timeout_ms: millis(with_response_margin(deadline).remaining()),
             step: Some(step),
         };
         let response = self.context.transport.cut_step(node, request)?;

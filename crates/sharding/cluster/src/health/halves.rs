@@ -32,8 +32,8 @@ impl Health {
 
     /// Returns the unpublished child of `parent`, if it is overdue for a leader. A child that does
     /// not run here counts as having none.
-    pub(super) fn leaderless_half(&self, parent: &Hosted) -> Option<RangeId> {
-        let (child, age) = self.splits.unpublished_half(parent)?;
+    pub(super) fn leaderless_child(&self, parent: &Hosted) -> Option<RangeId> {
+        let (child, age) = self.splits.unpublished_child(parent)?;
         let is_led =
             self.context.registry.hosted().get(&child).is_some_and(|child| child.replica.is_led());
         (age >= ELECTED_WITHIN && !is_led).then_some(child)
@@ -59,7 +59,7 @@ impl Health {
     fn missing_election(&self) -> Option<String> {
         let hosted = self.context.registry.hosted();
         let found =
-            hosted.iter().find_map(|(id, hosted)| Some((*id, self.leaderless_half(hosted)?)));
+            hosted.iter().find_map(|(id, hosted)| Some((*id, self.leaderless_child(hosted)?)));
         let (RangeId(parent), RangeId(child)) = found?;
         Some(format!(
             "range {parent} has split, but its upper half (range {child}) has no known leader"

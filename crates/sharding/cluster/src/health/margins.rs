@@ -29,7 +29,7 @@ use crate::system_range::layout::Records;
 use crate::versions;
 
 /// The numbers of voters that keyspaces request, and the machines that can hold them.
-pub(super) struct Goals {
+pub(super) struct ReplicationTargets {
     /// The zones of the machines that take replicas or are about to, by peer address. It does not
     /// matter whether they respond now.
     pub(super) zones: BTreeMap<String, String>,
@@ -41,8 +41,8 @@ pub(super) struct Goals {
     are_zones_kept: bool,
 }
 
-impl Goals {
-    /// Derives the goals from `records`, a copy of the cluster's metadata.
+impl ReplicationTargets {
+    /// Derives the targets from `records`, a copy of the cluster's metadata.
     pub(super) fn of(records: &Records) -> Self {
         let nodes = records.nodes.values().map(|record| &record.value).filter(|record| {
             matches!(convert::node_state(record), NodeState::Joining | NodeState::Active)
@@ -61,12 +61,12 @@ impl Goals {
         let is_removed =
             |id: &u64| convert::node_state(&records.nodes[id].value) == NodeState::Removed;
         let removed = records.nodes.keys().copied().filter(is_removed).collect();
-        let mut goals =
+        let mut targets =
             Self { zones: zones.collect(), removed, factors: factors.collect(), are_zones_kept };
         // Keyspace 0 is the metadata range. It gets five voters if the machines and zones allow.
-        let has_five = goals.zones.len() >= 5 && goals.may_grow(3, 5);
-        goals.factors.insert(0, if has_five { 5 } else { 3 });
-        goals
+        let has_five = targets.zones.len() >= 5 && targets.may_grow(3, 5);
+        targets.factors.insert(0, if has_five { 5 } else { 3 });
+        targets
     }
 
     /// Returns the number of voters that the ranges of `keyspace` should have and can have.
@@ -123,7 +123,7 @@ impl Health {
         let (map, view, hosted) =
             (self.context.map.load(), self.context.fitness.view(), self.context.registry.hosted());
         let connected = self.context.transport.connected().into_iter().collect();
-        let goals = Goals::of(&self.context.system_range.load());
+        let targets = ReplicationTargets::of(&self.context.system_range.load());
         let mut margins = BTreeMap::<_, Vec<_>>::new();
         // A leader whose disk hangs does not learn that it was deposed. So it counts only if a
         // quorum has acknowledged it lately (`is_led`).
@@ -133,10 +133,11 @@ impl Health {
             hosted.iter().filter(|(_, one)| leads(one) && !self.is_unpublished(one))
         {
             let Some(keyspace) = map.keyspace_of_range(*range) else { continue };
-            let report = goals.report(hosted, &connected);
+            let report = targets.report(hosted, &connected);
             // `Room::None` is a full disk. The metadata range 0 accepts writes even then.
-            let has_room = |node| range.0 == 0 || self.context.fitness.room(node) != Room::None;
-            let margin = RangeMargin::of(&map, &view, (view.own, &report), has_room);
+            let has_disk_space =
+                |node| range.0 == 0 || self.context.fitness.room(node) != Room::None;
+            let margin = RangeMargin::of(&map, &view, (view.own, &report), has_disk_space);
             margins.entry(keyspace.name.clone()).or_default().push(margin);
         }
         margins

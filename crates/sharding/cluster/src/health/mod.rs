@@ -32,11 +32,11 @@ use holdfast_runtime::{Deadline, sleep, timeout};
 use holdfast_wire::peer::v1::ReportRequest;
 use holdfast_wire::v1;
 
-use self::margins::Goals;
-use self::settling::{Progress, verdict};
+use self::margins::ReplicationTargets;
+use self::settling::{CatchUpProgress, check_result};
 use self::unfinished::Suspension;
 use crate::backups::describe_all;
-use crate::consistency::Verdicts;
+use crate::consistency::ConsistencyVerdicts;
 use crate::keyspaces::ReplacementProblems;
 use crate::moves::MoveStatus;
 use crate::own_node::Phase;
@@ -44,15 +44,15 @@ use crate::quotas::Quotas;
 use crate::shared::Context;
 use crate::shared::voters::votes;
 use crate::splits::SplitStatus;
-use crate::system_range::{OTHERS_MAX, POLL};
+use crate::system_range::{POLL, PROPAGATION_TIMEOUT};
 use crate::versions::VERSION;
 
 pub use ranges::RangeView;
 
 /// The name of the readiness check that waits for ranges (shards) to gain voters.
-const GROWTH: &str = "growth";
+const VOTER_GROWTH_CHECK: &str = "growth";
 /// The problem of a node whose Raft logs cannot advance, because its write-ahead log is full.
-const LOGS_STAND_STILL: &str = "replication is stalled: the journal is full";
+const REPLICATION_STALLED: &str = "replication is stalled: the journal is full";
 /// Longest wait for the status of another node.
 const PEER_STATUS_MAX: Duration = Duration::from_secs(2);
 
@@ -65,15 +65,15 @@ pub struct Health {
     /// name.
     replacements: Arc<ReplacementProblems>,
     /// The results of consistency checks.
-    verdicts: Arc<Verdicts>,
+    verdicts: Arc<ConsistencyVerdicts>,
     quotas: Arc<Quotas>,
     /// The cross-range transactions that hold locks here, and whose outcome this node cannot learn.
     blocked: OnceLock<BlockedParts>,
     /// The time at which the node started.
     started: Duration,
     /// The progress of the replicas in catching up after the start; `None` once they have.
-    /// `Health::settle` writes it, and probes read it.
-    progress: Mutex<Option<Progress>>,
+    /// `Health::track_catch_up` writes it, and probes read it.
+    progress: Mutex<Option<CatchUpProgress>>,
 }
 
 impl Health {
@@ -81,7 +81,7 @@ impl Health {
         context: &Arc<Context>,
         moves: &Arc<MoveStatus>,
         splits: &Arc<SplitStatus>,
-        verdicts: &Arc<Verdicts>,
+        verdicts: &Arc<ConsistencyVerdicts>,
         quotas: &Arc<Quotas>,
         replacements: &Arc<ReplacementProblems>,
     ) -> Self {
@@ -94,7 +94,7 @@ impl Health {
             quotas: quotas.clone(),
             blocked: OnceLock::new(),
             started: context.clock.monotonic(),
-            progress: Mutex::new(Some(Progress::default())),
+            progress: Mutex::new(Some(CatchUpProgress::default())),
         }
     }
 
@@ -107,7 +107,7 @@ impl Health {
         let mut growth_warning = String::new();
         let unready = match self.failed_check() {
             // Waiting for more voters is not a fault, but older clients treat any `unready` as one.
-            Some((GROWTH, reason)) => {
+            Some((VOTER_GROWTH_CHECK, reason)) => {
                 // Clients of version 0.3.0 recognize this warning by its first words.
                 growth_warning = format!("not ready: {reason}");
                 warnings.push(growth_warning.clone());
@@ -152,7 +152,7 @@ impl Health {
         let connected = self.context.transport.connected().into_iter().collect();
         let view = self.context.fitness.view();
         // The numbers of voters that keyspaces request, and the machines that can hold them.
-        let goals = Goals::of(&self.context.system_range.load());
+        let targets = ReplicationTargets::of(&self.context.system_range.load());
         let hosted = self.context.registry.hosted();
         let map = self.context.map.load();
         let keyspace = |range| map.keyspace_of_range(range).map(|keyspace| keyspace.name.clone());
@@ -165,7 +165,7 @@ impl Health {
                 availability: self.availability(&view, hosted).into(),
                 suspension_cause: suspension.as_ref().map_or(0, |cause| cause.code().into()),
                 suspension: suspension.map(Suspension::describe).unwrap_or_default(),
-                ..goals.report(hosted, &connected)
+                ..targets.report(hosted, &connected)
             }
         });
         let stopped = self.context.registry.not_running().into_iter();
@@ -220,7 +220,7 @@ impl Health {
             }
         });
         // A node that takes longer is no error.
-        let _ = timeout(OTHERS_MAX.min(deadline.remaining() / 2), join_all(waits)).await;
+        let _ = timeout(PROPAGATION_TIMEOUT.min(deadline.remaining() / 2), join_all(waits)).await;
     }
 
     /// Whether the node can be used: it belongs to a cluster, knows the map, and is not
@@ -243,12 +243,14 @@ impl Health {
         let state = match (self.context.own.phase(), self.context.own.awaited()) {
             (Phase::Serving, _) => Ok(()),
             (state, None) => Err(format!("the node is {}", state.name())),
-            (state, Some(awaited)) => Err(format!("the node is {}: {awaited}", state.name())),
+            (state, Some(wait_reason)) => {
+                Err(format!("the node is {}: {wait_reason}", state.name()))
+            }
         };
         let map = match self.context.map.peek().revision.0 {
             0 => {
-                let awaited = self.context.own.awaited().filter(|_| state.is_ok());
-                let reason = awaited.map(|reason| format!(": {reason}")).unwrap_or_default();
+                let wait_reason = self.context.own.awaited().filter(|_| state.is_ok());
+                let reason = wait_reason.map(|reason| format!(": {reason}")).unwrap_or_default();
                 Err(format!("the node has not received the cluster map yet{reason}"))
             }
             _ if self.context.roles.is_stale(self.context.clock.monotonic()) => {
@@ -260,7 +262,12 @@ impl Health {
         let [leaders, replicas, repairs, growth] = if state.is_ok() && map.is_ok() {
             let leaders = self.all_leaderless().or_else(|| self.isolation()).map_or(Ok(()), Err);
             let waits = self.waits();
-            [leaders, verdict(&waits.replicas), verdict(&waits.repairs), verdict(&waits.growth)]
+            [
+                leaders,
+                check_result(&waits.replicas),
+                check_result(&waits.repairs),
+                check_result(&waits.growth),
+            ]
         } else {
             std::array::from_fn(|_| Err("not checked yet".to_owned()))
         };
@@ -272,7 +279,7 @@ impl Health {
                 certificates::expired(&presented, certificates::CLIENTS, self.context.clock.wall());
             checks.push(("certificates", expired.map_or(Ok(()), Err)));
         }
-        checks.extend([("replicas", replicas), ("repairs", repairs), (GROWTH, growth)]);
+        checks.extend([("replicas", replicas), ("repairs", repairs), (VOTER_GROWTH_CHECK, growth)]);
         checks
     }
 
@@ -355,7 +362,7 @@ impl Health {
             let (used, limit) = self.context.registry.journal_bytes();
             format!("journal full ({} of {} MB)", megabytes(used), megabytes(limit))
         } else {
-            let without = self.count(|h| h.leads() && !self.context.fitness.has_room_for(h));
+            let without = self.count(|h| h.leads() && !self.context.fitness.has_disk_space_for(h));
             let text = || {
                 format!(
                     "writes are rejected in {}: a majority of the replicas are on full disks",
@@ -374,7 +381,7 @@ impl Health {
     fn stall(&self) -> Option<String> {
         let space = self.context.registry.space();
         let hang = space.does_disk_hang.then_some(DISK_HANGS);
-        hang.or(space.do_logs_stand_still.then_some(LOGS_STAND_STILL)).map(str::to_owned)
+        hang.or(space.do_logs_stand_still.then_some(REPLICATION_STALLED)).map(str::to_owned)
     }
 
     fn leaderless_ranges(&self) -> Option<String> {

@@ -5,8 +5,7 @@
 //!
 //! A range is a shard, and range 0 stores the cluster's metadata. `Hosted` is a replica on this
 //! node. `fitness` tracks the connections and disks of all nodes, and a `View` is their state at
-//! one moment. `Room` is the level of a node's free disk space. `has_room_on` and `has_room_for`
-//! check that the voters of a range have the disk space for writes.
+//! one moment. `Room` is the level of a node's free disk space.
 
 use std::collections::BTreeSet;
 
@@ -81,7 +80,7 @@ impl Health {
         let Some(leader) = leader(hosted).filter(|_| replica.is_led()) else {
             return Availability::NoQuorum;
         };
-        if self.leaderless_half(hosted).is_some() {
+        if self.leaderless_child(hosted).is_some() {
             // The range has split, and its new half has no leader.
             return Availability::NoQuorum;
         }
@@ -102,7 +101,7 @@ impl Health {
         let availability = view.elsewhere(voters(range).collect());
         if availability != Availability::Writable || range.id == RangeId(0) {
             availability
-        } else if !self.context.fitness.has_room_on(voters(range)) {
+        } else if !self.context.fitness.has_disk_space_on(voters(range)) {
             Availability::DiskFull
         } else if self.quotas.usage(range.keyspace).is_some_and(|usage| usage.is_used_up()) {
             Availability::QuotaReached
@@ -116,7 +115,7 @@ impl Health {
     /// them.
     fn admission(&self, hosted: &Hosted, leader: NodeId) -> Availability {
         let usage = self.quotas.usage(hosted.range.keyspace);
-        if !self.context.fitness.has_room_for(hosted)
+        if !self.context.fitness.has_disk_space_for(hosted)
             || self.context.fitness.room(leader) == Room::None
         {
             Availability::DiskFull

@@ -4,10 +4,10 @@
 //! A rolling restart stops one node after another, each as soon as all are ready. Suppose that a
 //! range (shard) has voters on A, B and C, and A has just restarted, 10,000 entries behind. If B
 //! stopped now, the range could commit nothing until A had caught up. So A stays unready until no
-//! range lacks the redundancy that its stop took away. It has then *settled*.
+//! range lacks the redundancy that its stop took away.
 //!
-//! A settled node waits again if one of its voters *lapses*, but only for that range. A voter
-//! lapses in three cases:
+//! Afterwards, the node waits again if one of its voters is *interrupted*, but only for that range.
+//! That happens in three cases:
 //! * No voter of this node can append to its log. `stall` returns the reason.
 //! * It is cut off: without the nodes that are *away* (unreachable for more than a moment), the
 //!   voters are no majority. `Margin` computes how many voters a range can still lose.
@@ -40,7 +40,7 @@ use holdfast_replica::{GroupId, Hosted, ReadLevel, ReadRequest};
 use holdfast_runtime::{Deadline, sleep, timeout};
 
 use super::Health;
-use super::margins::Goals;
+use super::margins::ReplicationTargets;
 use crate::shared::voters::votes;
 use crate::system_range::POLL;
 
@@ -58,9 +58,9 @@ const READS_MAX: usize = 256;
 /// Longest pause between two rounds.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 
-/// The reasons why a node has not settled, one sentence for each range.
+/// The reasons why a node has not caught up, one sentence for each range.
 #[derive(Debug, Default)]
-pub(super) struct Waits {
+pub(super) struct UnreadyReasons {
     /// Its own voters have not caught up.
     pub(super) replicas: Vec<String>,
     /// Ranges have lost a voter that has not been replaced yet.
@@ -73,9 +73,9 @@ pub(super) struct Waits {
 
 /// The state of this node's wait.
 #[derive(Debug, Default)]
-pub(super) struct Progress {
-    /// The ranges in which a voter has lapsed; `None` after a start, when all ranges count.
-    lapsed: Option<BTreeSet<RangeId>>,
+pub(super) struct CatchUpProgress {
+    /// The ranges in which a voter was interrupted; `None` after a start, when all ranges count.
+    interrupted: Option<BTreeSet<RangeId>>,
     /// Whether the cluster map was confirmed by range 0, which stores it, since the start or since
     /// that range was unreachable.
     is_map_current: bool,
@@ -90,31 +90,34 @@ pub(super) struct Progress {
 }
 
 impl Health {
-    /// Returns what the node still waits for; if that is nothing, it has settled. Cost until then:
-    /// a pass over all ranges.
-    pub(super) fn waits(&self) -> Waits {
+    /// Returns what the node still waits for; if that is nothing, it has caught up. Cost until
+    /// then: a pass over all ranges.
+    pub(super) fn waits(&self) -> UnreadyReasons {
         let is_stalled = self.stall().is_some();
         let mut guard = self.progress.lock();
-        self.note_lapses(&mut guard, is_stalled);
-        let Some(progress) = guard.as_mut() else { return Waits::default() };
+        self.note_interruptions(&mut guard, is_stalled);
+        let Some(progress) = guard.as_mut() else { return UnreadyReasons::default() };
         let waits = self.waits_with(progress);
-        let Waits { replicas, repairs, growth, outages } = &waits;
+        let UnreadyReasons { replicas, repairs, growth, outages } = &waits;
         if [replicas, repairs, growth].iter().all(|reasons| reasons.is_empty()) {
             if outages.is_empty() {
-                // No `Progress` means that the node has settled.
+                // No `CatchUpProgress` means that the node has caught up.
                 *guard = None;
             } else if progress.is_map_current {
-                progress.lapsed = Some(outages.clone());
+                progress.interrupted = Some(outages.clone());
             }
         }
         waits
     }
 
-    /// Marks the voters that have lapsed as no longer caught up.
-    fn note_lapses(&self, progress: &mut Option<Progress>, is_stalled: bool) {
-        if let Some(first) = progress.as_mut().filter(|progress| progress.lapsed.is_none()) {
+    /// Marks the voters that were interrupted as no longer caught up.
+    fn note_interruptions(&self, progress: &mut Option<CatchUpProgress>, is_stalled: bool) {
+        if let Some(first) = progress.as_mut().filter(|progress| progress.interrupted.is_none()) {
             if is_stalled {
-                *first = Progress { is_newcomer: first.is_newcomer, ..Progress::default() };
+                *first = CatchUpProgress {
+                    is_newcomer: first.is_newcomer,
+                    ..CatchUpProgress::default()
+                };
             }
             return;
         }
@@ -131,11 +134,11 @@ impl Health {
             let is_absent = is_stalled || reached.spare_voters.is_none();
             let is_damaged = retired.iter().any(|group| group.range == range.id);
             if is_damaged || is_absent && (own.is_some() || range.id == RangeId(0)) {
-                let progress = progress.get_or_insert_with(|| Progress {
+                let progress = progress.get_or_insert_with(|| CatchUpProgress {
                     is_map_current: true,
-                    ..Progress::default()
+                    ..CatchUpProgress::default()
                 });
-                progress.lapsed.get_or_insert_default().insert(range.id);
+                progress.interrupted.get_or_insert_default().insert(range.id);
                 progress.is_map_current &= !is_absent || range.id != RangeId(0);
                 progress.leaderless.remove(&range.id);
                 progress.caught_up.remove(&own.unwrap_or_default());
@@ -143,8 +146,9 @@ impl Health {
         }
     }
 
-    /// Checks whether the voters have caught up, whenever the node is not settled. Never returns.
-    pub(crate) async fn settle(self: Arc<Self>) {
+    /// Checks whether the voters have caught up, whenever the node has to wait for them. Never
+    /// returns.
+    pub(crate) async fn track_catch_up(self: Arc<Self>) {
         let mut maps = self.context.map.watch();
         // It fails only without a sender, which the cache holds.
         let _ = maps.wait_for(|map| map.revision.0 > 0).await.is_ok();
@@ -154,7 +158,7 @@ impl Health {
             !matches!(self.context.pool.run(move || files.is_newcomer()).await, Ok(Ok(false)));
         self.update(|progress| progress.is_newcomer = is_newcomer);
         // The shared signal that wakes the control loops.
-        let mut rounds = self.context.rounds.follow();
+        let mut rounds = self.context.rounds.subscribe();
         loop {
             let began = self.context.clock.monotonic();
             while self.progress.lock().is_some() && self.stall().is_none() {
@@ -164,7 +168,7 @@ impl Health {
                 join3(self.confirm_map(limit), self.confirm_voters(limit), self.note_damage())
                     .await;
                 self.waits();
-                if self.update(|progress| progress.lapsed.is_some()) == Some(true) {
+                if self.update(|progress| progress.interrupted.is_some()) == Some(true) {
                     // The outage of a range can last for days.
                     rounds.due().await;
                 }
@@ -185,17 +189,17 @@ impl Health {
         }
     }
 
-    fn waits_with(&self, progress: &Progress) -> Waits {
+    fn waits_with(&self, progress: &CatchUpProgress) -> UnreadyReasons {
         let map = self.context.map.load();
-        let mut waits = Waits::default();
+        let mut waits = UnreadyReasons::default();
         let mut awaited: BTreeMap<_, _> = map.ranges.iter().map(|(id, one)| (*id, one)).collect();
-        if let Some(lapsed) = &progress.lapsed {
-            awaited.retain(|id, _| lapsed.contains(id));
+        if let Some(interrupted) = &progress.interrupted {
+            awaited.retain(|id, _| interrupted.contains(id));
             waits.outages.extend(awaited.keys());
             awaited.retain(|_, range| self.continues_elsewhere(progress, range));
             waits.outages.retain(|id| !awaited.contains_key(id));
         }
-        if !progress.is_map_current && self.is_out(progress, &map, RangeId(0)) {
+        if !progress.is_map_current && self.is_in_outage(progress, &map, RangeId(0)) {
             waits.outages.insert(RangeId(0));
         } else if !progress.is_map_current && !waits.outages.contains(&RangeId(0)) {
             waits.replicas.push("range 0 has not confirmed the cluster map yet".to_owned());
@@ -219,7 +223,7 @@ impl Health {
                 continue;
             } else if self.is_led(range.id) {
                 waits.replicas.push(format!("{} has not caught up yet", name()));
-            } else if self.is_out(progress, &map, range.id) {
+            } else if self.is_in_outage(progress, &map, range.id) {
                 waits.outages.insert(range.id);
             } else {
                 waits.replicas.push(format!("range {} has no known leader", range.id.0));
@@ -228,14 +232,14 @@ impl Health {
         waits.replicas.splice(..0, unopened);
         // `defect!` is a seeded bug that only tests enable: an empty or lagging node is ready.
         if !defect!(READY_WITHOUT_DATA) {
-            self.note_vacancies(&map, awaited.into_values(), progress.is_newcomer, &mut waits);
+            self.note_missing_voters(&map, awaited.into_values(), progress.is_newcomer, &mut waits);
         }
         waits
     }
 
     /// Whether the margin of `range` has a majority without this node. If not, all of its nodes may
-    /// have lapsed in it, and one range would take them out of service.
-    fn continues_elsewhere(&self, progress: &Progress, range: &RangeDescriptor) -> bool {
+    /// have been interrupted in it, and one range would take them out of service.
+    fn continues_elsewhere(&self, progress: &CatchUpProgress, range: &RangeDescriptor) -> bool {
         let own = range.replica_on(self.context.own.id()).map(|replica| replica.id);
         if self.is_led(range.id) {
             let leads =
@@ -254,17 +258,18 @@ impl Health {
     /// A node that is merely down is no reason to wait: its own probe fails. But no probe fails for
     /// a node whose volume was replaced, so the probe of its replacement has to. That is any node
     /// at its peer address, or a newcomer, which may replace it at another address.
-    fn note_vacancies<'a>(
+    fn note_missing_voters<'a>(
         &self,
         map: &ClusterMap,
         ranges: impl Iterator<Item = &'a RangeDescriptor>,
         is_newcomer: bool,
-        waits: &mut Waits,
+        waits: &mut UnreadyReasons,
     ) {
-        let (own, goals) = (self.context.own.id(), Goals::of(&self.context.system_range.load()));
+        let (own, targets) =
+            (self.context.own.id(), ReplicationTargets::of(&self.context.system_range.load()));
         let address = |node| map.nodes.get(&node).map(|one| one.peer_address.to_lowercase());
         let may_replace =
-            is_newcomer && address(own).is_some_and(|own| goals.zones.contains_key(&own));
+            is_newcomer && address(own).is_some_and(|own| targets.zones.contains_key(&own));
         for range in ranges {
             let (id, votes_here) = (range.id.0, voters(range).any(|node| node == own));
             let mut away = voters(range)
@@ -275,7 +280,8 @@ impl Health {
                 format!("range {id} has not replaced its replica on node {node} yet")
             }));
             let present = voters(range).count();
-            if !votes_here && present < VOTERS_SAFE && goals.voters(range.keyspace) >= VOTERS_SAFE {
+            if !votes_here && present < VOTERS_SAFE && targets.voters(range.keyspace) >= VOTERS_SAFE
+            {
                 waits.growth.push(format!("range {id} has {present} of {VOTERS_SAFE} voters"));
             }
         }
@@ -301,7 +307,7 @@ impl Health {
 
     /// Whether a range has had no leader for long, and does not just have one that this node cannot
     /// reach.
-    fn is_out(&self, progress: &Progress, map: &ClusterMap, range: RangeId) -> bool {
+    fn is_in_outage(&self, progress: &CatchUpProgress, map: &ClusterMap, range: RangeId) -> bool {
         let is_long = |since: &Duration| {
             self.context.clock.monotonic().saturating_sub(*since) > LEADERLESS_MAX
         };
@@ -342,7 +348,7 @@ impl Health {
     /// Refreshes the map: the saved one lacks the ranges that were created while the node was down.
     async fn confirm_map(&self, limit: Duration) {
         if self.update(|progress| progress.is_map_current) == Some(false)
-            && self.context.follower.catch_up(Deadline::after(limit)).await.is_ok()
+            && self.context.metadata_watcher.catch_up(Deadline::after(limit)).await.is_ok()
             && self.context.system_range.peek().cluster.is_some()
         {
             let (map, hosted) = (self.context.map.load(), self.context.registry.hosted());
@@ -350,7 +356,7 @@ impl Health {
             let missed = own.filter(|range| !hosted.contains_key(range));
             self.update(|progress| {
                 progress.is_map_current = true;
-                progress.lapsed.as_mut().map(|lapsed| lapsed.extend(missed))
+                progress.interrupted.as_mut().map(|interrupted| interrupted.extend(missed))
             });
         }
     }
@@ -359,8 +365,8 @@ impl Health {
         let hosted = self.context.registry.hosted();
         let due = self.update(|progress| {
             let open = hosted.values().filter(|h| !progress.caught_up.contains(&h.group.replica));
-            let lapsed = progress.lapsed.as_ref();
-            let open = open.filter(|h| lapsed.is_none_or(|all| all.contains(&h.group.range)));
+            let interrupted = progress.interrupted.as_ref();
+            let open = open.filter(|h| interrupted.is_none_or(|all| all.contains(&h.group.range)));
             open.filter(|h| votes(h) && h.replica.is_led()).cloned().collect::<Vec<_>>()
         });
         let due = futures_util::stream::iter(due.unwrap_or_default());
@@ -376,20 +382,21 @@ impl Health {
         // After a split that the map lacks, half of the data is in a range that nothing waits for.
         let is_whole = map.ranges.get(&hosted.group.range).is_some_and(|r| r.epoch >= view.epoch);
         self.update(|progress| {
-            if is_whole || !progress.is_map_current && self.is_out(progress, &map, RangeId(0)) {
+            if is_whole || !progress.is_map_current && self.is_in_outage(progress, &map, RangeId(0))
+            {
                 progress.caught_up.insert(hosted.group.replica);
             }
         });
     }
 
-    /// Calls `change`, unless the node has settled.
-    fn update<T>(&self, change: impl FnOnce(&mut Progress) -> T) -> Option<T> {
+    /// Calls `change`, unless the node has caught up.
+    fn update<T>(&self, change: impl FnOnce(&mut CatchUpProgress) -> T) -> Option<T> {
         self.progress.lock().as_mut().map(change)
     }
 }
 
 /// Returns the result of a check that fails for these `reasons`.
-pub(super) fn verdict(reasons: &[String]) -> Result<(), String> {
+pub(super) fn check_result(reasons: &[String]) -> Result<(), String> {
     match reasons {
         [] => Ok(()),
         [one] => Err(one.clone()),

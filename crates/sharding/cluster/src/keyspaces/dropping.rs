@@ -38,17 +38,19 @@ use prost::Message;
 
 use super::Keyspaces;
 use super::reconciler::KeyspaceReconciler;
-use super::replacement::check_settled;
+use super::replacement::check_not_in_replacement;
 use crate::system_range::layout::{self, Records, Versioned};
 use crate::system_range::store::{ACCESS_TIMEOUT, at_revision, delete_if, put, put_step};
-use crate::system_range::{ATTEMPTS_MAX, BUSY, POLL, SystemRange, decode, read_cluster};
+use crate::system_range::{
+    ATTEMPTS_MAX, POLL, SystemRange, TOO_MANY_CONFLICTS, decode, read_cluster,
+};
 
 /// Longest time that a forced drop gives the ranges to close.
 const FORCE_AFTER: Duration = Duration::from_secs(3);
 
 /// A range of a dropped keyspace that still has replicas which may vote.
 #[derive(Debug, PartialEq, Eq)]
-struct Remainder {
+struct RemainingReplicas {
     range: RangeId,
     /// The nodes of these replicas.
     nodes: BTreeSet<NodeId>,
@@ -83,7 +85,7 @@ impl Keyspaces {
             ));
         }
         // Fails while this node's disk hangs, because its copy of range 0 would not advance.
-        self.can_see_changes()?;
+        self.check_disk_responds()?;
         let id = self.mark_dropped(name, request.id, deadline).await?;
         let forced_from = Deadline::after(FORCE_AFTER.min(deadline.remaining() / 2));
         let is_known = || async {
@@ -95,7 +97,7 @@ impl Keyspaces {
         until_gone(deadline, is_known, || still_dropping(&self.context.system_range.peek(), name))
             .await?;
         // Waits briefly until the maps of the other nodes are as new as this one.
-        self.context.follower.await_others(deadline).await;
+        self.context.metadata_watcher.await_peer_maps(deadline).await;
         Ok(())
     }
 
@@ -125,7 +127,7 @@ impl Keyspaces {
                 return Ok(id);
             }
             // Refuse a keyspace that is swapping names with another one, as in a restore.
-            check_settled(&known)?;
+            check_not_in_replacement(&known)?;
             let compares = vec![at_revision(key.clone(), entry.revision.0), has_no_tenant];
             let next = KeyspaceRecord { dropping: true, ..known };
             let steps = vec![put_step(key, next.encode_to_vec())];
@@ -135,7 +137,7 @@ impl Keyspaces {
             }
             records = self.context.system_range.current_records(true, deadline).await?;
         }
-        Err(ApiError::FailedPrecondition(BUSY.into()))
+        Err(ApiError::FailedPrecondition(TOO_MANY_CONFLICTS.into()))
     }
 
     /// Whether range 0, or this node's copy of it, still has keyspace `id`. Another keyspace may
@@ -159,7 +161,7 @@ impl Keyspaces {
         let record = records.keyspaces.get(name).filter(|record| id_of(&record.value) == id);
         let Some(record) = record else { return Ok(()) };
         free_name(&self.context.system_range, &records, record).await?;
-        for Remainder { range, nodes, .. } in open_ranges(&records, &record.value) {
+        for RemainingReplicas { range, nodes, .. } in open_ranges(&records, &record.value) {
             tracing::warn!(
                 keyspace = name,
                 %range,
@@ -188,13 +190,13 @@ impl KeyspaceReconciler {
         if record.value.creating || defect!(NAME_FREED_BEFORE_CLOSE) {
             return free_name(&self.context.system_range, records, record).await;
         }
-        let evidence = evidence(records, &record.value);
-        if !evidence.is_empty() {
+        let removal_marks = removal_marks(records, &record.value);
+        if !removal_marks.is_empty() {
             return self
                 .context
                 .system_range
                 .store()?
-                .write(evidence, Deadline::after(ACCESS_TIMEOUT))
+                .write(removal_marks, Deadline::after(ACCESS_TIMEOUT))
                 .await;
         }
         if !open_ranges(records, &record.value).is_empty() {
@@ -203,7 +205,7 @@ impl KeyspaceReconciler {
         // No quorum renews a lease any more. Usually the last replicas are gone before it expires.
         let leases_end = Deadline::after(self.context.lease_max);
         while !leases_end.has_passed()
-            && !remainders(&self.context.system_range.peek(), &record.value).is_empty()
+            && !remaining_replicas(&self.context.system_range.peek(), &record.value).is_empty()
         {
             holdfast_runtime::sleep(POLL).await;
         }
@@ -286,7 +288,7 @@ fn ranges_of<'a>(
 
 /// Returns the writes that mark the active replicas of a keyspace as removed, including those that
 /// were to join its ranges.
-fn evidence(records: &Records, dropped: &KeyspaceRecord) -> Vec<Operation> {
+fn removal_marks(records: &Records, dropped: &KeyspaceRecord) -> Vec<Operation> {
     let ranges = ranges_of(records, dropped);
     let active = records.replicas.iter().filter(|(_, Versioned { value, .. })| {
         ranges.contains_key(&RangeId(value.range_id)) && !layout::is_removed(value)
@@ -302,7 +304,7 @@ fn evidence(records: &Records, dropped: &KeyspaceRecord) -> Vec<Operation> {
 /// Returns the writes that remove the ranges of a dropped keyspace.
 fn removal(records: &Records, dropped: &KeyspaceRecord) -> Vec<Operation> {
     // Mark the replicas first: a range whose record is deleted is never processed again.
-    let mut writes = evidence(records, dropped);
+    let mut writes = removal_marks(records, dropped);
     let ranges = ranges_of(records, dropped);
     // Then the splits, so that no child is published after its record was deleted.
     let splits = records.splits.keys().filter(|parent| ranges.contains_key(parent));
@@ -320,12 +322,12 @@ fn removal(records: &Records, dropped: &KeyspaceRecord) -> Vec<Operation> {
 }
 
 /// Returns the ranges of a dropped keyspace that may still serve requests.
-fn open_ranges(records: &Records, dropped: &KeyspaceRecord) -> Vec<Remainder> {
-    remainders(records, dropped).into_iter().filter(|range| !range.is_closed).collect()
+fn open_ranges(records: &Records, dropped: &KeyspaceRecord) -> Vec<RemainingReplicas> {
+    remaining_replicas(records, dropped).into_iter().filter(|range| !range.is_closed).collect()
 }
 
 /// Returns the ranges of a dropped keyspace that still have replicas which may vote.
-fn remainders(records: &Records, dropped: &KeyspaceRecord) -> Vec<Remainder> {
+fn remaining_replicas(records: &Records, dropped: &KeyspaceRecord) -> Vec<RemainingReplicas> {
     let ranges = ranges_of(records, dropped);
     let mut left: BTreeMap<RangeId, BTreeMap<u64, NodeId>> = BTreeMap::new();
     for (id, Versioned { value: replica, .. }) in &records.replicas {
@@ -340,7 +342,7 @@ fn remainders(records: &Records, dropped: &KeyspaceRecord) -> Vec<Remainder> {
         let planned_move = records.moves.get(&range).map(|record| &record.value);
         let replicas = left.keys().copied().collect();
         let is_closed = !wants_one && !may_be_quorum(&replicas, ranges[&range], planned_move);
-        Remainder { range, nodes: left.into_values().collect(), is_closed }
+        RemainingReplicas { range, nodes: left.into_values().collect(), is_closed }
     };
     left.into_iter().map(remainder).collect()
 }
@@ -432,7 +434,7 @@ mod tests {
         assert_eq!(open_ranges(&records, &record).len(), 1);
         records.replicas.get_mut(&ReplicaId(8)).unwrap().value.removed_at = Some(5);
         assert_eq!(open_ranges(&records, &record), []);
-        assert_eq!(remainders(&records, &record).len(), 1, "its lease is waited out");
+        assert_eq!(remaining_replicas(&records, &record).len(), 1, "its lease is waited out");
         let shrinking = KeyspaceRecord { replicas_wanted: 1, ..record };
         assert_eq!(open_ranges(&records, &shrinking).len(), 1);
     }
@@ -461,7 +463,7 @@ mod tests {
         let value = SplitRecord { child: Some(child), ..Default::default() };
         records.splits.insert(RangeId(9), Versioned { value, revision: 2 });
         assert_eq!(open_ranges(&records, &record)[0].range, RangeId(10));
-        assert_eq!(evidence(&records, &record).len(), 3);
+        assert_eq!(removal_marks(&records, &record).len(), 3);
         let writes = removal(&records, &record);
         let deletion = |key: bytes::Bytes| {
             writes.iter().position(|write| matches!(write, Operation::Delete(d) if d.key == key))

@@ -1,13 +1,13 @@
-//! Bootstraps the ranges of a new keyspace through another replica if their founder fails to.
+//! Bootstraps the ranges of a new keyspace through another replica if their first leader fails to.
 //!
-//! The *founder* of a range is the replica that initializes its Raft group. It may have lost its
-//! disk before it contacted the others, or its disk may hang. Several replicas may safely bootstrap
-//! the same range: all of them begin with the same members, and nothing is committed before a
-//! majority has elected one of them.
+//! The plan of a keyspace chooses a *first leader* for each range, which bootstraps its Raft group.
+//! That replica may have lost its disk before it contacted the others, or its disk may hang.
+//! Several replicas may safely bootstrap the same range: all of them begin with the same members,
+//! and nothing is committed before a majority has elected one of them.
 //!
 //! A *range* is a shard. `Records` is a decoded copy of the cluster's metadata. There, the record
-//! of a new keyspace lists its *planned* ranges, each with its founder in `leader_node_id`. The
-//! `KeyspaceReconciler` is the background task that completes the creation of keyspaces.
+//! of a new keyspace lists its *planned* ranges, each with its first leader in `leader_node_id`.
+//! The `KeyspaceReconciler` is the background task that completes the creation of keyspaces.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::slice;
@@ -24,26 +24,28 @@ use super::reconciler::KeyspaceReconciler;
 use crate::shared::first_placement::descriptors;
 use crate::system_range::layout::{Records, has_published_leader};
 
-/// Time that each founder has before the next replica bootstraps the range as well.
-const FOUNDER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time that each first leader has before the next replica bootstraps the range as well.
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The keyspaces that wait for the leaders of their ranges.
 #[derive(Debug, Default)]
-pub(super) struct Leaderless(Mutex<BTreeMap<u64, Waiting>>);
+pub(super) struct LeaderlessKeyspaces(Mutex<BTreeMap<u64, Waiting>>);
 
 #[derive(Debug)]
 struct Waiting {
     since: Duration,
-    /// Number of founders that have timed out.
+    /// Number of first leaders that have timed out.
     timeouts: u32,
 }
 
-impl Leaderless {
-    /// Returns the number of founders of `keyspace` that have timed out, if it has just increased.
+impl LeaderlessKeyspaces {
+    /// Returns the number of first leaders of `keyspace` that have timed out, if it has just
+    /// increased.
     fn timeouts(&self, keyspace: u64, now: Duration) -> Option<u32> {
         let mut all = self.0.lock();
         let waiting = all.entry(keyspace).or_insert(Waiting { since: now, timeouts: 0 });
-        let is_due = now.saturating_sub(waiting.since) >= FOUNDER_TIMEOUT * (waiting.timeouts + 1);
+        let is_due =
+            now.saturating_sub(waiting.since) >= BOOTSTRAP_TIMEOUT * (waiting.timeouts + 1);
         waiting.timeouts += u32::from(is_due);
         is_due.then_some(waiting.timeouts)
     }
@@ -62,12 +64,12 @@ impl Leaderless {
 /// Whether a planned range has its record in the cluster's metadata, but no leader yet. A replica
 /// must not be created before its record: a drop of the keyspace removes replicas by their records,
 /// and would miss it.
-fn needs_founder(records: &Records, planned: &v1::Range) -> bool {
+fn needs_bootstrap(records: &Records, planned: &v1::Range) -> bool {
     records.ranges.contains_key(&RangeId(planned.id)) && !has_published_leader(records, planned)
 }
 
-/// Returns a planned range with its next founder, after `timeouts` others have timed out.
-fn with_next_founder(planned: &v1::Range, timeouts: u32) -> v1::Range {
+/// Returns a planned range with its next first leader, after `timeouts` others have timed out.
+fn with_next_first_leader(planned: &v1::Range, timeouts: u32) -> v1::Range {
     let nodes = planned.replicas.iter().map(|replica| replica.node_id);
     let first = nodes.clone().position(|node| node == planned.leader_node_id).unwrap_or_default();
     let next = nodes.cycle().nth(first + timeouts as usize);
@@ -81,8 +83,9 @@ impl KeyspaceReconciler {
         let Some(keyspace) = &record.keyspace else { return };
         let now = self.context.clock.monotonic();
         let Some(timeouts) = self.leaderless.timeouts(keyspace.id, now) else { return };
-        let leaderless = record.planned.iter().filter(|range| needs_founder(records, range));
-        let ranges: Vec<_> = leaderless.map(|range| with_next_founder(range, timeouts)).collect();
+        let leaderless = record.planned.iter().filter(|range| needs_bootstrap(records, range));
+        let ranges: Vec<_> =
+            leaderless.map(|range| with_next_first_leader(range, timeouts)).collect();
         let founders: BTreeSet<_> = ranges.iter().map(|r| NodeId(r.leader_node_id)).collect();
         let (cluster, _) = self.context.own.membership().unwrap_or_default();
         let cluster = Bytes::copy_from_slice(&cluster.to_bytes());
@@ -120,12 +123,12 @@ mod tests {
     fn no_replica_is_created_before_its_range_is_written() {
         let planned = v1::Range { id: 7, leader_node_id: 1, ..<_>::default() };
         let mut records = Records::default();
-        assert!(!needs_founder(&records, &planned));
+        assert!(!needs_bootstrap(&records, &planned));
         for (leader_node_id, is_needed) in [(0, true), (1, false)] {
             let range = Some(v1::Range { leader_node_id, ..planned.clone() });
             let record = Versioned { value: RangeRecord { range }, revision: 1 };
             records.ranges.insert(RangeId(7), record);
-            assert_eq!(needs_founder(&records, &planned), is_needed);
+            assert_eq!(needs_bootstrap(&records, &planned), is_needed);
         }
     }
 
@@ -134,10 +137,10 @@ mod tests {
         let replica = |node_id| v1::Replica { id: 1_000 + node_id, node_id, voter: true };
         let replicas = vec![replica(4), replica(7), replica(9)];
         let planned = v1::Range { replicas, leader_node_id: 7, ..v1::Range::default() };
-        let leaderless = Leaderless::default();
+        let leaderless = LeaderlessKeyspaces::default();
         let founder = |seconds| {
             let timeouts = leaderless.timeouts(3, Duration::from_secs(seconds))?;
-            Some(with_next_founder(&planned, timeouts).leader_node_id)
+            Some(with_next_first_leader(&planned, timeouts).leader_node_id)
         };
         let founders = [10, 14, 15, 16, 20, 25].map(founder);
         assert_eq!(founders, [None, None, Some(9), None, Some(4), Some(7)]);

@@ -45,7 +45,7 @@ use crate::shared::preferences::{keyspaces, leader_preferences};
 use crate::system_range::layout::{self, Records, Versioned};
 use crate::system_range::store::{SystemStore, at_revision, put_step};
 use crate::system_range::transaction::Transaction;
-use crate::system_range::{ATTEMPTS_MAX, BUSY, POLL, decode};
+use crate::system_range::{ATTEMPTS_MAX, POLL, TOO_MANY_CONFLICTS, decode};
 use crate::versions::{LIMITS, MOVES, OLD_VERSION, OLDEST, OWNERS, QUOTAS, REQUEST_LIMITS, SPLITS};
 
 pub(crate) use creation::ReplicaCreator;
@@ -62,7 +62,7 @@ const RECONNECT_PAUSES: u32 = 8;
 /// Serves the requests that create, alter, replace and drop keyspaces.
 pub(crate) struct Keyspaces {
     /// The node's shared services. `system_range` gives access to range 0 and to this node's copy
-    /// of it, and `follower` keeps that copy and the cluster `map` current.
+    /// of it, and `metadata_watcher` keeps that copy and the cluster `map` current.
     context: Arc<Context>,
 }
 
@@ -77,14 +77,14 @@ impl Keyspaces {
         request: v1::CreateKeyspaceRequest,
         deadline: Deadline,
     ) -> Result<v1::Keyspace, ApiError> {
-        self.can_see_changes()?;
+        self.check_disk_responds()?;
         check_kind(request.kind(), request.limits)?;
         self.check_limits(request.quota_bytes, request.limits, deadline).await?;
         let keyspace = self.decide_keyspace(&request, deadline).await?;
         loop {
             if self.context.map.peek().keyspaces.contains_key(&keyspace.name) {
                 // Wait briefly for the other nodes' maps, so that the client finds it on each.
-                self.context.follower.await_others(deadline).await;
+                self.context.metadata_watcher.await_peer_maps(deadline).await;
                 return Ok(keyspace);
             }
             if deadline.has_passed() {
@@ -98,7 +98,7 @@ impl Keyspaces {
 
     /// Rejects changes whose completion this node could not observe: while its disk hangs, its copy
     /// of range 0 does not advance. Another node can make them.
-    fn can_see_changes(&self) -> Result<(), ApiError> {
+    fn check_disk_responds(&self) -> Result<(), ApiError> {
         if self.context.registry.space().does_disk_hang {
             Err(ApiError::NotReady("this node's disk is not responding".into()))
         } else {
@@ -114,7 +114,7 @@ impl Keyspaces {
     ) -> Result<v1::Keyspace, ApiError> {
         // Range 0 itself accepts writes when disks are full, so that keyspaces can be dropped.
         // So check here that at least half of the reachable nodes have free disk space.
-        self.context.fitness.check_room()?;
+        self.context.fitness.check_disk_space()?;
         let store = self.context.system_range.store()?;
         let mut reports = NodeReports::default();
         // If the cluster version can move replicas, placement also uses the nodes' reports on their
@@ -153,11 +153,11 @@ impl Keyspaces {
             // Refresh which nodes are unreachable. This node may have been cut off until it could
             // read range 0. If all others still counted as unreachable, it would get the only
             // replica of each range.
-            self.context.reporter.update_silences(&records, &mut reports);
+            self.context.reporter.update_downtimes(&records, &mut reports);
             let mut transaction = Transaction::new(&records);
             let record =
                 self.plan_keyspace(request, &records, &reports, &mut transaction.cluster)?;
-            if lacks_replicas(&record) && !reports.silences.is_empty() && pauses < RECONNECT_PAUSES
+            if lacks_replicas(&record) && !reports.downtimes.is_empty() && pauses < RECONNECT_PAUSES
             {
                 pauses += 1;
                 holdfast_runtime::sleep(pause).await;
@@ -169,7 +169,7 @@ impl Keyspaces {
             }
             attempt += 1;
         }
-        Err(ApiError::FailedPrecondition(BUSY.into()))
+        Err(ApiError::FailedPrecondition(TOO_MANY_CONFLICTS.into()))
     }
 
     /// Refuses a quota or other limits before the cluster version that has them: nodes of the
@@ -295,8 +295,8 @@ impl Keyspaces {
     ) -> Result<Vec<v1::Range>, ApiError> {
         let map = self.context.map.load();
         let nodes: Vec<v1::Node> = map.nodes.values().map(Into::into).collect();
-        let silence = |node| self.context.transport.silence(node).unwrap_or_default();
-        let nodes = first_placement::hosts(nodes, keyspace.replication_factor, silence)?;
+        let downtime = |node| self.context.transport.silence(node).unwrap_or_default();
+        let nodes = first_placement::hosts(nodes, keyspace.replication_factor, downtime)?;
         let existing = leader_preferences(&map);
         let best_leaders = self.context.fitness.ranking().best_of_all();
         Ok(first_placement::ranges(keyspace, &nodes, &existing, &best_leaders, next))
@@ -360,7 +360,7 @@ impl Keyspaces {
         while !is_known() && !deadline.has_passed() {
             holdfast_runtime::sleep(POLL).await;
         }
-        self.context.follower.await_others(deadline).await;
+        self.context.metadata_watcher.await_peer_maps(deadline).await;
     }
 
     async fn update_keyspace(
@@ -374,7 +374,7 @@ impl Keyspaces {
         for _ in 0..ATTEMPTS_MAX {
             let Versioned { value: mut record, revision } =
                 read_keyspace(&store, name, deadline).await?;
-            replacement::check_settled(&record)?;
+            replacement::check_not_in_replacement(&record)?;
             change(&mut record)?;
             let compares = vec![at_revision(key.clone(), revision)];
             let steps = vec![put_step(key.clone(), record.encode_to_vec())];
@@ -382,7 +382,7 @@ impl Keyspaces {
                 return Ok(record);
             }
         }
-        Err(ApiError::FailedPrecondition(BUSY.into()))
+        Err(ApiError::FailedPrecondition(TOO_MANY_CONFLICTS.into()))
     }
 }
 

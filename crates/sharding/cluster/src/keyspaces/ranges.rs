@@ -28,14 +28,14 @@ use crate::system_range::layout::Records;
 use crate::system_range::store::{ACCESS_TIMEOUT, SystemStore};
 
 /// Maximum number of concurrent requests to ranges.
-pub(super) const AT_ONCE: usize = 64;
+pub(super) const CONCURRENT_REQUESTS: usize = 64;
 /// The order of a probe, a command that changes nothing. Real commands have higher orders, because
 /// the bootstrap uses the first revisions of range 0.
 const PROBE_ORDER: u64 = 2;
 
 /// The state of all ranges of a keyspace after a command.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Summary {
+pub(super) struct RangesSummary {
     /// The highest revision.
     pub(super) revision: u64,
     /// Whether all are empty. Only a suspension examines this.
@@ -46,17 +46,20 @@ pub(super) struct Summary {
 
 /// Sends commands that all have the same order. Each fails unless all ranges have carried it out,
 /// and can be repeated.
-pub(super) struct Commands<'a> {
+pub(super) struct RangeCommands<'a> {
     pub(super) store: &'a SystemStore,
     pub(super) records: &'a Records,
     /// A revision of range 0. Ranges ignore commands with a lower order than they have seen.
     pub(super) order: u64,
 }
 
-impl Commands<'_> {
+impl RangeCommands<'_> {
     /// Suspends the ranges of a keyspace, and waits until its transactions have finished: until
     /// then, they can still change it.
-    pub(super) async fn suspend(&self, keyspace: &KeyspaceRecord) -> Result<Summary, ApiError> {
+    pub(super) async fn suspend(
+        &self,
+        keyspace: &KeyspaceRecord,
+    ) -> Result<RangesSummary, ApiError> {
         let deadline = Deadline::after(ACCESS_TIMEOUT);
         loop {
             let suspend = Suspend { order: self.order }.into();
@@ -96,7 +99,7 @@ impl Commands<'_> {
         keyspace: &KeyspaceRecord,
         operation: Operation,
         suspended: Option<bool>,
-    ) -> Result<Summary, ApiError> {
+    ) -> Result<RangesSummary, ApiError> {
         let mut commands = Vec::new();
         for range in ranges_of(self.records, keyspace)? {
             // A `Resume` skips the `unfilled` ranges: a disaster recovery has created them empty,
@@ -105,16 +108,16 @@ impl Commands<'_> {
                 commands.push(self.send_one(range, operation.clone(), suspended));
             }
         }
-        let add = |all: Summary, one: Summary| async move {
+        let add = |all: RangesSummary, one: RangesSummary| async move {
             let revision = all.revision.max(one.revision);
-            Ok(Summary {
+            Ok(RangesSummary {
                 revision,
                 is_empty: all.is_empty && one.is_empty,
                 parts: all.parts + one.parts,
             })
         };
-        let none = Summary { revision: 0, is_empty: true, parts: 0 };
-        stream::iter(commands).buffer_unordered(AT_ONCE).try_fold(none, add).await
+        let none = RangesSummary { revision: 0, is_empty: true, parts: 0 };
+        stream::iter(commands).buffer_unordered(CONCURRENT_REQUESTS).try_fold(none, add).await
     }
 
     async fn send_one(
@@ -122,7 +125,7 @@ impl Commands<'_> {
         range: RangeId,
         operation: Operation,
         expected: Option<bool>,
-    ) -> Result<Summary, ApiError> {
+    ) -> Result<RangesSummary, ApiError> {
         let deadline = Deadline::after(ACCESS_TIMEOUT);
         let outcome = self.store.command_range(range, operation, deadline).await;
         let failed = |why: String| ApiError::NoQuorum(format!("range {} {why}", range.0));
@@ -131,7 +134,7 @@ impl Commands<'_> {
             Outcome::Filled { suspended, revision, is_empty, parts, .. }
                 if expected.is_none_or(|expected| expected == suspended) =>
             {
-                Ok(Summary { revision: revision.0, is_empty, parts })
+                Ok(RangesSummary { revision: revision.0, is_empty, parts })
             }
             Outcome::Filled { .. } => Err(failed("has received a later command".into())),
             other => Err(ApiError::unexpected("range command", &other)),
@@ -146,7 +149,7 @@ pub(super) async fn probe(
     records: &Records,
     keyspace: &KeyspaceRecord,
 ) -> Result<(), ApiError> {
-    let commands = Commands { store, records, order: PROBE_ORDER };
+    let commands = RangeCommands { store, records, order: PROBE_ORDER };
     let unchanged = Advance { floor: 0, order: PROBE_ORDER, outdates_leases: false };
     let summary = commands.send(keyspace, unchanged.into(), None).await?;
     store.floor(kind_of(keyspace), summary.revision + 1).map(drop)
@@ -161,7 +164,7 @@ pub(super) async fn probe_emptiness(
     probe(store, records, keyspace).await?;
     // After the probe, the ranges ignore a suspension of this order, but still report their state.
     let order = PROBE_ORDER - 1;
-    let commands = Commands { store, records, order };
+    let commands = RangeCommands { store, records, order };
     Ok(commands.send(keyspace, Suspend { order }.into(), None).await?.is_empty)
 }
 

@@ -31,8 +31,8 @@ use holdfast_wire::v1;
 use prost::Message;
 
 use super::creation::ReplicaCreator;
-use super::first_leader::Leaderless;
-use super::ranges::{Commands, kind_of};
+use super::first_leader::LeaderlessKeyspaces;
+use super::ranges::{RangeCommands, kind_of};
 use super::replacement::ReplacementProblems;
 use crate::control::{ControlLoop, TaskPool, Trigger};
 use crate::own_node::Phase;
@@ -114,7 +114,7 @@ pub(crate) struct KeyspaceReconciler {
     /// The last logged reason why a node has not created its replicas of a keyspace.
     uncreated: Mutex<BTreeMap<(NodeId, String), String>>,
     /// The new keyspaces whose ranges still wait for their first leaders.
-    pub(super) leaderless: Leaderless,
+    pub(super) leaderless: LeaderlessKeyspaces,
     pub(super) problems: Arc<ReplacementProblems>,
 }
 
@@ -128,7 +128,7 @@ impl KeyspaceReconciler {
             context: context.clone(),
             creator: creator.clone(),
             uncreated: Mutex::default(),
-            leaderless: Leaderless::default(),
+            leaderless: LeaderlessKeyspaces::default(),
             problems: problems.clone(),
         }
     }
@@ -166,7 +166,7 @@ impl KeyspaceReconciler {
     ) -> Result<(), ApiError> {
         if record.value.keyspace.as_ref().is_some_and(|keyspace| keyspace.suspended) {
             let store = self.context.system_range.store()?;
-            let commands = Commands { store: &store, records, order: record.revision };
+            let commands = RangeCommands { store: &store, records, order: record.revision };
             commands.suspend(&record.value).await?;
         } else if let Some(lineage) = &records.lineage {
             // The lost history may have had a keyspace of this name. The floor is that of a fixed
@@ -174,7 +174,7 @@ impl KeyspaceReconciler {
             let began = Duration::from_millis(lineage.value.began_at_ms);
             let floor = revision_floor(kind_of(&record.value), began, 0);
             let store = self.context.system_range.store()?;
-            let commands = Commands { store: &store, records, order: record.revision };
+            let commands = RangeCommands { store: &store, records, order: record.revision };
             commands.advance(&record.value, floor, false).await?;
         }
         self.update(record, |next| next.creating = false).await
@@ -257,8 +257,8 @@ impl KeyspaceReconciler {
             let mut wanted = descriptors(&cluster, &keyspaces, &record.planned, node);
             wanted.retain(|d| missing.contains(&d.replica_id));
             for replica in &mut wanted {
-                // Another replica has bootstrapped the range meanwhile, and a second founder would
-                // depose its leader.
+                // Another replica has bootstrapped the range meanwhile, and a second bootstrap
+                // would depose its leader.
                 replica.founder &=
                     !replica.range.as_ref().is_some_and(|r| has_published_leader(records, r));
             }

@@ -4,13 +4,13 @@
 //! leaderships whose target is another node. For example, node 1 leads all 6 ranges after nodes 2
 //! and 3 have restarted. The `LeaderRule` assigns 2 to each node, so node 1 transfers 4, one in
 //! each *round* (call of `Balancer::balance`). It first waits until the nodes and the range's
-//! members have been stable for `SETTLED`, so that all nodes have had time to compute the same
-//! targets.
+//! members have been stable for `STABLE_PERIOD`, so that all nodes have had time to compute the
+//! same targets.
 //!
 //! An `Obstacle` is a reason why a node should not lead: an operator's preference, a *drain* (its
-//! replicas are being moved away), or a fault such as a slow disk, in ascending severity. A node's
-//! *strain* is the set of its obstacles, and the `Ranking` compares nodes by it. A leader stays if:
-//! * its target has more strain;
+//! replicas are being moved away), or a fault such as a slow disk, in ascending severity. The
+//! `LeaderRanking` compares nodes by their obstacles. A leader stays if:
+//! * its target has worse obstacles;
 //! * `balance_leaders` is off, and it has no obstacle that the target lacks;
 //! * an operator has placed it by hand (*pinned* it), and no drain or fault forces it to move.
 //!
@@ -26,10 +26,10 @@ use holdfast_model::{ClusterMap, NodeId, RangeId, Term};
 use holdfast_replica::Hosted;
 use holdfast_ring::{Placement, RingNode};
 
-use super::Transfers;
+use super::LeaderTransfers;
 use crate::shared::Context;
-use crate::shared::preferences::{LeaderRule, SETTLED, eligible, ring_nodes};
-use crate::shared::ranking::{Obstacle, Ranking};
+use crate::shared::preferences::{LeaderRule, STABLE_PERIOD, eligible, ring_nodes};
+use crate::shared::ranking::{LeaderRanking, Obstacle};
 use crate::shared::voters::{all_voters, voters_of};
 use crate::system_range::layout::Records;
 
@@ -43,18 +43,18 @@ const TENURE_MIN: Duration = Duration::from_secs(2);
 /// Transfers leaderships to the nodes that should have them.
 pub(crate) struct Balancer {
     context: Arc<Context>,
-    transfers: Arc<Transfers>,
-    targets: Targets,
+    transfers: Arc<LeaderTransfers>,
+    targets: TargetLeaders,
     /// The term of each range that is led here, and the time at which that term was first seen.
     tenures: BTreeMap<RangeId, (Term, Duration)>,
 }
 
 impl Balancer {
-    pub(crate) fn new(context: &Arc<Context>, transfers: &Arc<Transfers>) -> Self {
+    pub(crate) fn new(context: &Arc<Context>, transfers: &Arc<LeaderTransfers>) -> Self {
         Self {
             context: context.clone(),
             transfers: transfers.clone(),
-            targets: Targets::default(),
+            targets: TargetLeaders::default(),
             tenures: BTreeMap::new(),
         }
     }
@@ -65,7 +65,7 @@ impl Balancer {
         // The rule depends on the cluster version, which is unknown until the metadata has been
         // read.
         if records.cluster.is_none()
-            || !self.context.balance_leaders && !ranking.may_be_strained(self.context.own.id())
+            || !self.context.balance_leaders && !ranking.may_have_obstacles(self.context.own.id())
         {
             return;
         }
@@ -123,13 +123,13 @@ impl Balancer {
 
     /// Returns the node that should lead a range that is led here, and whether this node has an
     /// obstacle, such as an operator's preference, that the target lacks.
-    fn target(&self, hosted: &Hosted, ranking: &Ranking) -> Option<(NodeId, bool)> {
+    fn target(&self, hosted: &Hosted, ranking: &LeaderRanking) -> Option<(NodeId, bool)> {
         let own = self.context.own.id();
         let target = *self.targets.targets.get(&hosted.group.range).filter(|node| **node != own)?;
         let voters = all_voters(hosted);
-        let (here, there) = (ranking.strain(own, &voters), ranking.strain(target, &voters));
+        let (here, there) = (ranking.obstacles(own, &voters), ranking.obstacles(target, &voters));
         // The obstacle that makes this node a worse leader than the target, if there is one.
-        let obstacle = here.beyond(&there);
+        let obstacle = here.deciding_obstacle(&there);
         let stays = there > here
             || !self.context.balance_leaders && obstacle.is_none()
             || self.transfers.is_pinned(hosted) && obstacle < Some(Obstacle::Draining);
@@ -146,57 +146,57 @@ fn transfers_per_round(misplaced: usize) -> usize {
 /// The desired leaders. A range whose members are changing gets no target. It counts towards the
 /// targets of other ranges with its previous members.
 #[derive(Debug, Default)]
-struct Targets {
+struct TargetLeaders {
     rule: LeaderRule,
     /// The nodes that the ranking puts first.
     healthy: BTreeSet<NodeId>,
     /// All nodes, with their zones and weights.
     nodes: Vec<RingNode>,
     /// The time from which `rule`, `healthy` and `nodes` count as stable.
-    settled_at: Duration,
+    stable_at: Duration,
     /// For each range, the log position of its membership, and the voters best suited to lead it.
     memberships: BTreeMap<RangeId, ((u64, u64), BTreeSet<NodeId>)>,
     /// Ranges that were added, removed or got other members, and the time at which each is stable.
-    unsettled: BTreeMap<RangeId, Duration>,
+    unstable: BTreeMap<RangeId, Duration>,
     /// The placement that `targets` was computed from.
     placement: Placement,
     targets: BTreeMap<RangeId, NodeId>,
 }
 
-impl Targets {
+impl TargetLeaders {
     /// Switches to `rule` once the other nodes have had time to learn of it.
     fn follow(&mut self, rule: LeaderRule, now: Duration) {
         if rule != self.rule {
             self.rule = rule;
-            self.settled_at = now + SETTLED;
+            self.stable_at = now + STABLE_PERIOD;
             self.targets.clear();
         }
     }
 
-    /// Returns the desired leaders of the ranges that have been stable for [`SETTLED`]. Returns
-    /// none until the set of healthy nodes has been stable for as long.
+    /// Returns the desired leaders of the ranges that have been stable for [`STABLE_PERIOD`].
+    /// Returns none until the set of healthy nodes has been stable for as long.
     fn update(
         &mut self,
         map: &ClusterMap,
-        ranking: &Ranking,
+        ranking: &LeaderRanking,
         now: Duration,
     ) -> &BTreeMap<RangeId, NodeId> {
         let (healthy, nodes) = (ranking.best_of_all(), ring_nodes(map));
         if healthy != self.healthy || nodes != self.nodes {
             (self.healthy, self.nodes) = (healthy, nodes);
-            self.settled_at = now + SETTLED;
+            self.stable_at = now + STABLE_PERIOD;
             self.targets.clear();
         }
         self.note_changes(map, ranking, now);
-        let has_newly_settled = self.unsettled.values().any(|settled_at| *settled_at <= now);
-        if now >= self.settled_at && (has_newly_settled || self.targets.is_empty()) {
-            self.unsettled.retain(|_, settled_at| *settled_at > now);
+        let has_newly_stable = self.unstable.values().any(|stable_at| *stable_at <= now);
+        if now >= self.stable_at && (has_newly_stable || self.targets.is_empty()) {
+            self.unstable.retain(|_, stable_at| *stable_at > now);
             self.compute(map, ranking);
         }
         &self.targets
     }
 
-    fn note_changes(&mut self, map: &ClusterMap, ranking: &Ranking, now: Duration) {
+    fn note_changes(&mut self, map: &ClusterMap, ranking: &LeaderRanking, now: Duration) {
         // Thousands of ranges share a few sets of voters.
         let mut best = BTreeMap::new();
         let memberships = map.ranges.values().map(|range| {
@@ -207,20 +207,20 @@ impl Targets {
         let before = std::mem::replace(&mut self.memberships, memberships);
         for range in before.keys().chain(self.memberships.keys()) {
             if before.get(range) != self.memberships.get(range) {
-                self.unsettled.insert(*range, now + SETTLED);
+                self.unstable.insert(*range, now + STABLE_PERIOD);
                 self.targets.remove(range);
             }
         }
     }
 
-    fn compute(&mut self, map: &ClusterMap, ranking: &Ranking) {
+    fn compute(&mut self, map: &ClusterMap, ranking: &LeaderRanking) {
         let mut before = std::mem::replace(&mut self.placement, eligible(map, ranking));
-        for range in self.unsettled.keys() {
+        for range in self.unstable.keys() {
             self.placement.remove(range);
             self.placement.extend(before.remove_entry(range));
         }
         self.targets = self.rule.leaders(map, &self.placement);
-        self.targets.retain(|range, _| !self.unsettled.contains_key(range));
+        self.targets.retain(|range, _| !self.unstable.contains_key(range));
     }
 }
 
@@ -257,8 +257,8 @@ mod tests {
         map
     }
 
-    fn nodes(ids: &[u64]) -> Ranking {
-        Ranking::of(&ids.iter().map(|id| (*id, &[][..])).collect::<Vec<_>>())
+    fn nodes(ids: &[u64]) -> LeaderRanking {
+        LeaderRanking::of(&ids.iter().map(|id| (*id, &[][..])).collect::<Vec<_>>())
     }
 
     #[test]
@@ -268,7 +268,7 @@ mod tests {
 
     #[test]
     fn nothing_is_wanted_until_the_nodes_have_settled() {
-        let mut targets = Targets::default();
+        let mut targets = TargetLeaders::default();
         let map = map();
         let second = Duration::from_secs(1);
         assert!(targets.update(&map, &nodes(&[1, 2, 3]), second).is_empty());
@@ -281,7 +281,7 @@ mod tests {
 
     #[test]
     fn wanted_leaders_are_spread_within_one() {
-        let mut targets = Targets::default();
+        let mut targets = TargetLeaders::default();
         let map = map();
         targets.update(&map, &nodes(&[1, 2, 3]), Duration::ZERO);
         let wanted = targets.update(&map, &nodes(&[1, 2, 3]), Duration::from_secs(60));
@@ -294,7 +294,7 @@ mod tests {
 
     #[test]
     fn a_range_that_moves_is_left_alone_and_the_others_are_not() {
-        let mut targets = Targets::default();
+        let mut targets = TargetLeaders::default();
         let mut map = map();
         let mut wanted = |map: &ClusterMap, second| {
             let now = Duration::from_secs(second);

@@ -3,11 +3,10 @@
 //! A leader that is slow, cannot write or cannot be reached stalls its range, whereas a follower
 //! with the same fault does not.
 //!
-//! A fault is an `Obstacle`, such as a full disk. A node with any obstacle is *strained*. `Hosted`
-//! is a replica on this node, and a range is the shard that it replicates. The `ranking` orders the
-//! reachable nodes by their faults. `better_voters` returns the voters that lack a fault of this
-//! node, each with that fault, the best first. *Balancing* is the routine transfer of leaderships
-//! that evens out the load.
+//! A fault is an `Obstacle`, such as a full disk. `Hosted` is a replica on this node, and a range
+//! is the shard that it replicates. The `ranking` orders the reachable nodes by their faults.
+//! `better_voters` returns the voters that lack a fault of this node, each with that fault, the
+//! best first. *Balancing* is the routine transfer of leaderships that evens out the load.
 
 use std::sync::Arc;
 
@@ -15,7 +14,7 @@ use futures_util::future::join_all;
 use holdfast_model::NodeId;
 use holdfast_replica::Hosted;
 
-use super::Transfers;
+use super::LeaderTransfers;
 use crate::shared::Context;
 use crate::shared::preferences::{LeaderRule, eligible};
 use crate::shared::ranking::Obstacle;
@@ -28,11 +27,11 @@ const CONCURRENT_URGENT_TRANSFERS: usize = 128;
 /// Transfers the leaderships that this node is unfit to keep.
 pub(crate) struct Evacuation {
     context: Arc<Context>,
-    transfers: Arc<Transfers>,
+    transfers: Arc<LeaderTransfers>,
 }
 
 impl Evacuation {
-    pub(crate) fn new(context: &Arc<Context>, transfers: &Arc<Transfers>) -> Self {
+    pub(crate) fn new(context: &Arc<Context>, transfers: &Arc<LeaderTransfers>) -> Self {
         Self { context: context.clone(), transfers: transfers.clone() }
     }
 
@@ -43,7 +42,7 @@ impl Evacuation {
         let Context { own, system_range, fitness, .. } = &*self.context;
         let (registry, map) = (&self.context.registry, &self.context.map);
         let ranking = fitness.ranking();
-        if !ranking.may_be_strained(own.id()) {
+        if !ranking.may_have_obstacles(own.id()) {
             return;
         }
         let hosted = registry.hosted();

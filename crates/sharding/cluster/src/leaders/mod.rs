@@ -12,7 +12,7 @@
 //! * An [`Obstacle`] is a reason why a node should rather not lead. It is either the operator's
 //!   wish, such as a drain (moving all replicas off it), or a *fault*, such as a full disk or a
 //!   poor connection.
-//! * A node's *strain* is the set of its obstacles, by which the [`Ranking`] orders the voters.
+//! * The [`LeaderRanking`] orders the voters by their obstacles.
 //! * `fitness` tracks the disks and connections of all nodes, and produces that ranking.
 //! * A *pin* keeps the balancer from undoing a transfer that an operator requested.
 //!
@@ -39,7 +39,7 @@ use holdfast_model::{NodeId, RangeId, ReplicaId};
 use holdfast_replica::{Error, Hosted, MembershipInfo};
 
 use crate::shared::Context;
-use crate::shared::ranking::{Obstacle, Ranking};
+use crate::shared::ranking::{LeaderRanking, Obstacle};
 use crate::shared::voters::{all_voters, other_voters};
 use crate::system_range::convert;
 use crate::system_range::layout::Records;
@@ -48,7 +48,7 @@ pub(crate) use balance::Balancer;
 pub(crate) use evacuation::Evacuation;
 
 /// Transfers the leadership of ranges.
-pub struct Transfers {
+pub struct LeaderTransfers {
     context: Arc<Context>,
     // Locked because requests arrive on any thread.
     pins: Mutex<BTreeMap<RangeId, preferences::Pin>>,
@@ -83,7 +83,7 @@ impl From<Error> for TransferError {
     }
 }
 
-impl Transfers {
+impl LeaderTransfers {
     pub(crate) fn new(context: &Arc<Context>) -> Self {
         Self { context: context.clone(), pins: Mutex::default() }
     }
@@ -185,11 +185,11 @@ impl Transfers {
     }
 
     /// Returns the voters that lack a fault of this node, each with that fault, the best first.
-    fn better_voters(&self, hosted: &Hosted, ranking: &Ranking) -> Vec<(NodeId, Obstacle)> {
+    fn better_voters(&self, hosted: &Hosted, ranking: &LeaderRanking) -> Vec<(NodeId, Obstacle)> {
         let voters = all_voters(hosted);
-        let own = ranking.strain(self.context.own.id(), &voters);
-        let better = ranking.ranked(&voters).into_iter().filter_map(|(strain, node)| {
-            Some((node, own.beyond(&strain).filter(|obstacle| obstacle.is_fault())?))
+        let own = ranking.obstacles(self.context.own.id(), &voters);
+        let better = ranking.ranked(&voters).into_iter().filter_map(|(obstacles, node)| {
+            Some((node, own.deciding_obstacle(&obstacles).filter(|obstacle| obstacle.is_fault())?))
         });
         let can_lead = |node: NodeId| {
             self.staying_voters(hosted).contains(&node)
@@ -208,20 +208,20 @@ impl Transfers {
         }
         let (ranking, voters) = (self.context.fitness.ranking(), all_voters(hosted));
         let (own, staying) =
-            (ranking.strain(self.context.own.id(), &voters), self.staying_voters(hosted));
+            (ranking.obstacles(self.context.own.id(), &voters), self.staying_voters(hosted));
         let mut others = ranking.ranked(&voters);
         others.retain(|(_, node)| staying.contains(node));
         let Some((best, _)) = others.first().cloned() else {
             return if staying == other_voters(hosted) { vec![None] } else { Vec::new() };
         };
         // A voter that can be reached may be up to date even if it reaches no other node.
-        let is_suitable = |(strain, node): &(_, NodeId)| {
-            *strain == best && !self.context.fitness.would_lose_quorum(hosted, *node)
+        let is_suitable = |(obstacles, node): &(_, NodeId)| {
+            *obstacles == best && !self.context.fitness.would_lose_quorum(hosted, *node)
         };
         if staying == other_voters(hosted) && others.iter().all(is_suitable) {
             return vec![None];
         }
-        others.retain(|(strain, _)| *strain <= own || best > own);
+        others.retain(|(obstacles, _)| *obstacles <= own || best > own);
         others.into_iter().map(|(_, node)| Some(node)).collect()
     }
 }

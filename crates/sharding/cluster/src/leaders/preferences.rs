@@ -11,8 +11,7 @@
 //!
 //! An `Obstacle` is a reason why a node should not lead. In ascending order, these are: outside the
 //! preferred zone, avoided, draining, and faults such as a full disk. `fitness.ranking()` knows the
-//! obstacles of all nodes. `Transfers` is the component that transfers leaderships, and `Hosted` is
-//! a replica on this node.
+//! obstacles of all nodes. `Hosted` is a replica on this node.
 
 use std::collections::BTreeSet;
 
@@ -23,17 +22,17 @@ use holdfast_replica::Hosted;
 use holdfast_runtime::Deadline;
 use holdfast_wire::v1::{LeaderPreferences, NodeLeadership, PreferLeadersRequest};
 
-use super::Transfers;
+use super::LeaderTransfers;
 use crate::shared::ranking::Obstacle;
 use crate::shared::voters::{all_voters, voters_of};
 use crate::system_range::transaction::{Transaction, revision_of};
-use crate::system_range::{ATTEMPTS_MAX, BUSY, layout};
+use crate::system_range::{ATTEMPTS_MAX, TOO_MANY_CONFLICTS, layout};
 use crate::versions::{LEADER_PREFERENCES, OLD_VERSION};
 
 /// The term of a pinned leader, and the revision of the preferences at that time.
 pub(super) type Pin = (Term, u64);
 
-impl Transfers {
+impl LeaderTransfers {
     /// Changes the preferences, and returns them. Repeating this has no further effect.
     ///
     /// # Errors
@@ -61,7 +60,7 @@ impl Transfers {
                 return Ok(next);
             }
         }
-        Err(ApiError::FailedPrecondition(BUSY.into()))
+        Err(ApiError::FailedPrecondition(TOO_MANY_CONFLICTS.into()))
     }
 
     /// Pins a leadership of this node, or returns why that would not last.

@@ -1,13 +1,13 @@
 //! Manual leadership transfers: routes a user's request to the range's leader, and returns the
 //! result.
 //!
-//! A node that does not lead responds with a *referral* to the node that it believes to lead. After
+//! A node that does not lead responds with a redirect to the node that it believes to lead. After
 //! the transfer, the new leader *pins* its leadership, so that the balancer, which spreads leaders
 //! over the nodes, does not undo it. A drain or a fault of the node overrides the pin.
 //!
-//! A *range* is a shard, and `Hosted` is its replica on this node. `Transfers` is the component
-//! that transfers leaderships. In its `context`, `own` is this node's identity, `registry` lists
-//! its replicas, and `map` is its cached list of all ranges and their leaders.
+//! A *range* is a shard, and `Hosted` is its replica on this node. In the `context`, `own` is this
+//! node's identity, `registry` lists its replicas, and `map` is its cached list of all ranges and
+//! their leaders.
 //!
 //! Invariants:
 //! * A transfer succeeds only if the node that it returns has led the range during the request. A
@@ -27,12 +27,12 @@ use holdfast_runtime::{Deadline, sleep};
 use holdfast_wire::peer::v1 as wire;
 use holdfast_wire::v1::{ErrorInfo, TransferLeaderResponse};
 
-use super::{TransferError, Transfers};
+use super::{LeaderTransfers, TransferError};
 
 /// Timeout of a transfer request to another node.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of successive leaders that one transfer contacts.
-const REFERRALS_MAX: usize = 8;
+const REDIRECTS_MAX: usize = 8;
 /// Timeout for a quorum to confirm a leader. After a second, the SDK tries another node.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(750);
 /// Time for which a node that gets a request but no longer leads waits to learn the new leader.
@@ -50,10 +50,10 @@ enum TransferOutcome {
     /// This node has led at some time since the request was sent.
     Leads(NodeId),
     /// The responding node does not lead, and believes that this one does.
-    Referral(NodeId),
+    Redirect(NodeId),
 }
 
-impl Transfers {
+impl LeaderTransfers {
     /// Transfers the leadership of a range to node `to` (0: any other). A node that was named
     /// explicitly also pins the leadership.
     pub(crate) async fn transfer_and_pin(
@@ -112,10 +112,10 @@ impl Transfers {
     /// just after the transfer.
     async fn transfer(&self, range: RangeId, to: NodeId) -> Result<NodeId, ApiError> {
         let mut leader = self.leader_of(range)?;
-        for _ in 0..REFERRALS_MAX {
+        for _ in 0..REDIRECTS_MAX {
             leader = match self.request_transfer(leader, range, to).await {
                 Ok(TransferOutcome::Leads(next)) if next == to || to.0 == 0 => return Ok(next),
-                Ok(TransferOutcome::Leads(next) | TransferOutcome::Referral(next)) => next,
+                Ok(TransferOutcome::Leads(next) | TransferOutcome::Redirect(next)) => next,
                 Err(error) if to.0 != 0 && error.is_not_leader => return Err(leaderless(range)),
                 Err(failed) => return Err(failed.error),
             };
@@ -149,7 +149,7 @@ impl Transfers {
         if leader == self.context.own.id() {
             return match self.transfer_here(range, to).await {
                 Err(error) if to.0 != 0 => {
-                    self.referral(range, &error).await.map(TransferOutcome::Referral).ok_or(error)
+                    self.redirect(range, &error).await.map(TransferOutcome::Redirect).ok_or(error)
                 }
                 outcome => outcome.map(TransferOutcome::Leads),
             };
@@ -176,12 +176,12 @@ impl Transfers {
         let result = self.transfer_here(range, to).await;
         let leader = match &result {
             Ok(leader) => *leader,
-            Err(failed) => self.referral(range, failed).await.unwrap_or_default(),
+            Err(failed) => self.redirect(range, failed).await.unwrap_or_default(),
         };
         let failed = result.err();
         wire::TransferLeadershipResponse {
             leader_node_id: leader.0,
-            // A referral has the error too: the first release takes a response without one for a
+            // A redirect has the error too: the first release takes a response without one for a
             // success.
             error: failed.as_ref().map(|failed| failed.error.info()),
             is_not_leader: failed.map(|failed| failed.is_not_leader),
@@ -211,7 +211,7 @@ impl Transfers {
 
     /// Returns the leader of a range, if this node has rejected a transfer only because it does not
     /// lead.
-    async fn referral(&self, range: RangeId, refusal: &TransferError) -> Option<NodeId> {
+    async fn redirect(&self, range: RangeId, refusal: &TransferError) -> Option<NodeId> {
         let hosted = self.context.registry.hosted().get(&range).cloned();
         let hosted = hosted.filter(|_| refusal.is_not_leader)?;
         let deadline = Deadline::after(SUCCESSOR_TIMEOUT);
@@ -261,7 +261,7 @@ fn confirmation(
 }
 
 /// Decodes the response of node `asked` to a transfer to `to`. A request that names no node does
-/// not follow a referral, because it would then move the leadership a second time.
+/// not follow a redirect, because it would then move the leadership a second time.
 fn decode(
     response: wire::TransferLeadershipResponse,
     asked: NodeId,
@@ -270,7 +270,7 @@ fn decode(
     let leader = NodeId(response.leader_node_id);
     match response.error {
         None => Ok(TransferOutcome::Leads(leader)),
-        Some(_) if leader.0 != 0 && to.0 != 0 => Ok(TransferOutcome::Referral(leader)),
+        Some(_) if leader.0 != 0 && to.0 != 0 => Ok(TransferOutcome::Redirect(leader)),
         Some(error) => {
             let legacy = response.is_not_leader.is_none().then(|| legacy_refusal(&error)).flatten();
             if asked == to && legacy == Some(LegacyRefusal::LeadsAlready) {
@@ -307,7 +307,8 @@ mod tests {
 
     use super::*;
 
-    const FOLLOWER: LeaderInfo = LeaderInfo { role: Role::Follower, leader: None, term: Term(2) };
+    const FOLLOWER: LeaderInfo =
+        LeaderInfo { role: Role::MetadataWatcher, leader: None, term: Term(2) };
     const LEADER: LeaderInfo = LeaderInfo { role: Role::Leader, ..FOLLOWER };
 
     #[test]
@@ -340,8 +341,8 @@ mod tests {
         let refusal = ApiError::FailedPrecondition("not the leader".into()).info();
         let refusal =
             Err(TransferError { error: ApiError::from_info(refusal), is_not_leader: true });
-        assert_eq!(refused("not the leader", 2, 3), Ok(TransferOutcome::Referral(NodeId(2))));
-        assert_eq!(refused("not the leader", 3, 3), Ok(TransferOutcome::Referral(NodeId(3))));
+        assert_eq!(refused("not the leader", 2, 3), Ok(TransferOutcome::Redirect(NodeId(2))));
+        assert_eq!(refused("not the leader", 3, 3), Ok(TransferOutcome::Redirect(NodeId(3))));
         assert_eq!(refused("not the leader", 2, 0), refusal);
         assert_eq!(refused("not the leader", 0, 3), refusal);
     }

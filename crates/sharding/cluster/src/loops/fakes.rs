@@ -1,11 +1,10 @@
 //! Fakes of a node without replicas: its files in memory, and two peers that respond at once.
 //!
 //! They serve the unit tests of the cluster's control loops. The *map* lists the cluster's nodes
-//! and shards. The *store id* identifies a data directory. `founding` is the plan of an unfinished
-//! bootstrap, and `recovery` the record of disaster recoveries. A *newcomer* is a node that has
-//! joined and has not been ready since. `Room` is a level of free disk space. Here, a node's
-//! `membership` is its cluster ID and node ID. The *cluster version* selects the formats and
-//! features that the nodes use.
+//! and shards. The *store id* identifies a data directory. `recovery` is the record of disaster
+//! recoveries. A *newcomer* is a node that has joined and has not been ready since. `Room` is a
+//! level of free disk space. Here, a node's `membership` is its cluster ID and node ID. The
+//! *cluster version* selects the formats and features that the nodes use.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +15,9 @@ use holdfast_env::lock::Mutex;
 use holdfast_model::{ClusterId, NodeId, RangeId, ReplicaId, StoreId};
 use holdfast_replica::{GroupId, Hosted};
 use holdfast_wire::peer::v1 as wire;
-use holdfast_wire::system::v1::{FoundingPlan, KnownNode, RemovedReplica, ReplicaDescriptor};
+use holdfast_wire::system::v1::{
+    FoundingPlan as BootstrapPlan, KnownNode, RemovedReplica, ReplicaDescriptor,
+};
 use holdfast_wire::v1::{MapResponse, Node};
 
 use crate::deps::{
@@ -72,7 +73,7 @@ impl NodeFiles for Files {
         Ok(())
     }
 
-    fn founding(&self) -> Result<Option<FoundingPlan>, String> {
+    fn founding(&self) -> Result<Option<BootstrapPlan>, String> {
         Ok(None)
     }
 
@@ -94,7 +95,7 @@ impl NodeFiles for Files {
         is_newcomer() -> Result<bool, String>;
         known_nodes() -> Vec<KnownNode>;
         store_recovery(wire::RecoveryRecord) -> Result<(), String>;
-        begin_founding(&FoundingPlan) -> Result<(), String>;
+        begin_founding(&BootstrapPlan) -> Result<(), String>;
         end_founding() -> Result<(), String>;
     }
 }
@@ -110,7 +111,7 @@ pub(super) struct Network {
     pub(super) newest: Mutex<BTreeMap<NodeId, u32>>,
     /// The disk space of each connected node. As in earlier releases, they do not report which
     /// peers they reach.
-    pub(super) rooms: Mutex<BTreeMap<NodeId, wire::Room>>,
+    pub(super) space_levels: Mutex<BTreeMap<NodeId, wire::Room>>,
 }
 
 impl OtherNodes for Network {
@@ -144,11 +145,11 @@ impl OtherNodes for Network {
     }
 
     fn connected(&self) -> Vec<NodeId> {
-        self.rooms.lock().keys().copied().collect()
+        self.space_levels.lock().keys().copied().collect()
     }
 
     fn room(&self, node: NodeId) -> wire::Room {
-        self.rooms.lock()[&node]
+        self.space_levels.lock()[&node]
     }
 
     fn does_disk_hang(&self, _: NodeId) -> bool {

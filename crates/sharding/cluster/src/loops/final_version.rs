@@ -6,15 +6,14 @@
 //! with "finish the upgrade first" although no upgrade is in progress.
 //!
 //! `RangeZero` is a fake range 0, and `Files` is a fake data directory that lists its writes.
-//! `started` creates a node's control plane (`System`) without running its background loops. A
-//! `FoundRequest` asks an empty node to become one of the first members of a new cluster.
+//! `started` creates a node's control plane (`System`) without running its background loops.
 
 use std::sync::Arc;
 
 use holdfast_gateway::api::{ApiError, Kv};
 use holdfast_model::{ClusterId, NodeId};
 use holdfast_runtime::Deadline;
-use holdfast_wire::peer::v1::FoundRequest;
+use holdfast_wire::peer::v1::FoundRequest as BootstrapRequest;
 use holdfast_wire::system::v1::{AuthRecord, ClusterVersion, KeyspaceRecord};
 use holdfast_wire::v1::{AlterKeyspaceRequest, Keyspace, KeyspaceLimits, MapResponse, Node};
 
@@ -71,7 +70,7 @@ async fn a_node_without_a_copy_of_range_0_accepts_what_the_cluster_version_allow
 async fn changes_are_refused_until_the_upgrade_and_accepted_before_the_copy_shows_it() {
     let (range, system) = unread(OLDEST);
     // Brings the node's copy up to date. It does not follow the later change of the version.
-    system.context.follower.publish(&range.records());
+    system.context.metadata_watcher.publish(&range.records());
     for result in gated_changes(&system).await {
         assert!(result.unwrap_err().contains("finish the upgrade first"));
     }
@@ -81,11 +80,11 @@ async fn changes_are_refused_until_the_upgrade_and_accepted_before_the_copy_show
 }
 
 /// Returns the request that makes a node the only member of `cluster`.
-fn bootstrap_of(cluster: ClusterId, version: u32) -> FoundRequest {
+fn bootstrap_of(cluster: ClusterId, version: u32) -> BootstrapRequest {
     let cluster_id = bytes::Bytes::from(cluster.to_bytes().to_vec());
     let nodes = vec![Node { id: 1, ..Node::default() }];
     let map = Some(MapResponse { cluster_id: cluster_id.clone(), nodes, ..<_>::default() });
-    FoundRequest { cluster_id, node_id: 1, map, version, ..<_>::default() }
+    BootstrapRequest { cluster_id, node_id: 1, map, version, ..<_>::default() }
 }
 
 #[tokio::test(start_paused = true)]

@@ -7,8 +7,8 @@
 //! a node's disk and its replicas, of which these tests need none.
 //!
 //! In a `System`, `driver` runs a loop, `own` has the node's ID and phase, and `context` is the
-//! state that the loops share. Its `follower` keeps the node's copy of the map current, and its
-//! `fitness` has the state of all nodes' disks and connections.
+//! state that the loops share. Its `metadata_watcher` keeps the node's copy of the map current, and
+//! its `fitness` has the state of all nodes' disks and connections.
 
 mod fakes;
 mod final_version;
@@ -106,7 +106,7 @@ async fn a_node_that_does_not_find_range_0_takes_the_newest_map_once_and_saves_i
 
     let tasks = Tasks::new();
     let context = &system.context;
-    let discovery = MapDiscovery::new(&context.deps, &context.own, &context.follower);
+    let discovery = MapDiscovery::new(&context.deps, &context.own, &context.metadata_watcher);
     let looking = system.driver.clone().run(discovery, tasks.stop_signal());
     let saving = system.driver.clone().run(MapSaver::new(&context.deps), tasks.stop_signal());
     // The map arrives before the saver first runs.
@@ -125,10 +125,10 @@ async fn a_node_that_cannot_flush_takes_leaderships_from_old_nodes_only_if_all_a
     let local = Arc::new(NoReplicas { do_flushes_fail: true });
     let system = started_with(Arc::default(), network.clone(), local);
     // The peers run an old release, which cannot see that this node's flushes fail. So the node
-    // itself rejects (*repels*) leadership transfers. `Room` is a peer's free disk space:
-    // `Unspecified` is enough, `Scarce` is nearly full, and `None` is full.
-    for (room, refuses) in [(Room::Unspecified, true), (Room::Scarce, true), (Room::None, false)] {
-        *network.rooms.lock() = [(NodeId(1), Room::None), (NodeId(2), room)].into();
-        assert_eq!(system.context.fitness.repels_leaderships(), refuses, "{room:?}");
+    // itself rejects leadership transfers. `Room` is a peer's free disk space: `Unspecified` is
+    // enough, `Scarce` is nearly full, and `None` is full.
+    for (level, refuses) in [(Room::Unspecified, true), (Room::Scarce, true), (Room::None, false)] {
+        *network.space_levels.lock() = [(NodeId(1), Room::None), (NodeId(2), level)].into();
+        assert_eq!(system.context.fitness.refuses_leaderships(), refuses, "{level:?}");
     }
 }

@@ -79,14 +79,14 @@ impl RangeZero {
 
     /// Starts node 1, and makes it follow range 0. The node knows that all nodes have reached
     /// version `common`.
-    pub(super) async fn follower(self: &Arc<Self>, common: u32) -> Arc<System> {
+    pub(super) async fn start_node(self: &Arc<Self>, common: u32) -> Arc<System> {
         let files = Arc::new(Files::default());
         *files.membership.lock() = Some((CLUSTER, NodeId(1)));
         let system = started(files, self.network.clone());
         system.context.versions.all_reached(common);
         let kv: Arc<dyn Kv> = self.clone();
         system.context.system_range.attach(&kv);
-        system.spawn(&self.tasks, system.context.follower.clone());
+        system.spawn(&self.tasks, system.context.metadata_watcher.clone());
         self.deliver(&system).await;
         system
     }

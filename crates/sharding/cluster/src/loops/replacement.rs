@@ -7,7 +7,7 @@
 //! lost their majority.
 //!
 //! `RangeZero` is an in-memory range 0, and `others` simulates all other ranges. After
-//! `writes_left` transactions and range commands, all further ones fail. `follower` starts a node
+//! `writes_left` transactions and range commands, all further ones fail. `start_node` starts a node
 //! (a `System`) that caches range 0, and `deliver` waits until it has received all changes.
 
 use std::sync::Arc;
@@ -67,7 +67,7 @@ impl World {
                 range.others.lock().states.insert(own, state);
             }
         }
-        Self { system: range.follower(NEWEST).await, range, problems: Arc::default() }
+        Self { system: range.start_node(NEWEST).await, range, problems: Arc::default() }
     }
 
     /// Requests that `copy`, with the ID `with_id`, takes the name `shop`.

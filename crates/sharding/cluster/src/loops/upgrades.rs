@@ -5,7 +5,7 @@
 //! nodes have adopted it.
 //!
 //! `RangeZero` is an in-memory fake of range 0. Its hook `meanwhile` runs after the next
-//! transaction was sent and before it is applied. `follower` starts a node (`System`) that caches
+//! transaction was sent and before it is applied. `start_node` starts a node (`System`) that caches
 //! range 0, and `deliver` waits until that cache is current.
 //!
 //! A *decision* is a transaction that compares and rewrites the record `Cluster`, so that only one
@@ -35,7 +35,7 @@ async fn cluster() -> (Arc<RangeZero>, Arc<System>) {
     let range = RangeZero::at(OLD);
     // The newest version that node 2 reports when it is asked.
     range.network.newest.lock().insert(NodeId(2), OLD);
-    let system = range.follower(OLD).await;
+    let system = range.start_node(OLD).await;
     (range, system)
 }
 
@@ -116,8 +116,8 @@ async fn range_0_records_that_all_nodes_have_reached_the_version() {
     assert_eq!(range.records().version.unwrap().value.reached, 0);
     range.deliver(&system).await;
     let tasks = Tasks::new();
-    let follower = VersionFollower::new(&system.context, &system.upgrades);
-    system.spawn(&tasks, follower);
+    let metadata_watcher = VersionFollower::new(&system.context, &system.upgrades);
+    system.spawn(&tasks, metadata_watcher);
     sleep(PATIENCE).await;
     assert_eq!(range.records().version.unwrap().value.reached, NEWEST);
 }

@@ -3,10 +3,10 @@
 //! At cluster version 4 (`USERS`), all users and roles are in the single record `AUTH`. From
 //! version 5 (`USER_RECORDS`) on, each has its own record.
 //!
-//! `RangeZero` is an in-memory range 0, the cluster's metadata. `follower(common)` starts a node (a
-//! `System`) that has seen all nodes reach version `common`. After `writes_left` transactions, all
-//! further ones fail. `Drawn` has the inputs of a change that come from outside it, such as random
-//! keys and the time.
+//! `RangeZero` is an in-memory range 0, the cluster's metadata. `start_node(common)` starts a node
+//! (a `System`) that has seen all nodes reach version `common`. After `writes_left` transactions,
+//! all further ones fail. `Drawn` has the inputs of a change that come from outside it, such as
+//! random keys and the time.
 
 use std::sync::Arc;
 
@@ -112,7 +112,7 @@ fn changes() -> Vec<Change> {
 async fn changes_have_the_same_effect_in_both_formats() {
     for common in [USERS, USER_RECORDS] {
         let (range, mut expected) = (upgraded(5), single_record(5));
-        let system = range.follower(common).await;
+        let system = range.start_node(common).await;
         for next in changes() {
             edit(&mut expected, &next).unwrap();
             change(&system, &next).await;
@@ -131,7 +131,7 @@ async fn the_bytes_of_a_change_do_not_depend_on_the_number_of_users() {
     let mut costs = Vec::new();
     for count in [20, 2_000] {
         let range = upgraded(count);
-        let system = range.follower(USER_RECORDS).await;
+        let system = range.start_node(USER_RECORDS).await;
         migrate(&system).await.unwrap();
         let mut bytes = Vec::new();
         for next in changes() {
@@ -150,11 +150,11 @@ async fn an_interrupted_migration_never_shows_other_users_and_is_continued() {
         let range = upgraded(MANY);
         let first = range.states().len() - 1;
         *range.writes_left.lock() = writes;
-        migrate(&*range.follower(USER_RECORDS).await).await.unwrap_err();
+        migrate(&*range.start_node(USER_RECORDS).await).await.unwrap_err();
         assert!(!range.records().has_separate_users());
 
         *range.writes_left.lock() = 3 - writes;
-        let restarted = range.follower(USER_RECORDS).await;
+        let restarted = range.start_node(USER_RECORDS).await;
         assert!(restarted.context.roles.are_enabled());
         migrate(&restarted).await.unwrap();
         assert!(range.records().has_separate_users());
@@ -163,7 +163,7 @@ async fn an_interrupted_migration_never_shows_other_users_and_is_continued() {
         };
         assert!(range.states()[first..].iter().all(is_whole), "after {writes} writes");
 
-        let rules = range.follower(USER_RECORDS).await.context.roles.rules().clone().unwrap();
+        let rules = range.start_node(USER_RECORDS).await.context.roles.rules().clone().unwrap();
         assert!(rules.is_enabled() && rules.roles_of(&name(MANY - 1)) == ["staff"]);
     }
 }
@@ -172,8 +172,8 @@ async fn an_interrupted_migration_never_shows_other_users_and_is_continued() {
 async fn a_migration_keeps_what_is_changed_in_the_old_format_meanwhile() {
     let (range, mut expected) = (upgraded(MANY), single_record(MANY));
     // A node that has just started does not know yet that all nodes have reached the version.
-    let unaware = range.follower(USERS).await;
-    let system = range.follower(USER_RECORDS).await;
+    let unaware = range.start_node(USERS).await;
+    let system = range.start_node(USER_RECORDS).await;
     *range.writes_left.lock() = 1;
     migrate(&system).await.unwrap_err();
     *range.writes_left.lock() = usize::MAX;
@@ -202,7 +202,7 @@ async fn a_migration_keeps_what_is_changed_in_the_old_format_meanwhile() {
 #[tokio::test(start_paused = true)]
 async fn two_changes_of_different_records_cannot_break_a_rule_together() {
     let range = RangeZero::at(USER_RECORDS);
-    let system = range.follower(USER_RECORDS).await;
+    let system = range.start_node(USER_RECORDS).await;
     change(&system, &Change::AddRole("sales".into())).await;
     assert!(range.records().has_separate_users());
     let other = system.clone();
@@ -230,7 +230,7 @@ async fn import(system: &System, count: usize, mark: u8) -> Result<(), ApiError>
 async fn interrupted_import_shows_no_user_and_leaves_none_to_a_later_change() {
     for (has_head, writes) in [(false, 1), (false, 2), (true, 1), (true, 2)] {
         let range = RangeZero::at(USER_RECORDS);
-        let system = range.follower(USER_RECORDS).await;
+        let system = range.start_node(USER_RECORDS).await;
         if has_head {
             change(&system, &Change::AddRole("earlier".into())).await;
         }
@@ -248,7 +248,7 @@ async fn interrupted_import_shows_no_user_and_leaves_none_to_a_later_change() {
 #[tokio::test(start_paused = true)]
 async fn concurrent_imports_do_not_mix_their_users() {
     let range = RangeZero::at(USER_RECORDS);
-    let (one, other) = (range.follower(USER_RECORDS).await, range.follower(USER_RECORDS).await);
+    let (one, other) = (range.start_node(USER_RECORDS).await, range.start_node(USER_RECORDS).await);
     // The other import stores a part of its users after this one has read range 0, and then stops.
     let stopped = range.clone();
     let meanwhile = async move {

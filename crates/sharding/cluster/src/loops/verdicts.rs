@@ -1,12 +1,12 @@
 //! Tests that a late result of a consistency check does not overwrite a newer one.
 //!
 //! The leader of a range (shard) compares its replicas, and records the *verdict* in range 0, the
-//! cluster's metadata. A replica that differs is *distrusted*, and gets replaced. The `Baseline` is
-//! the verdict that was recorded when a comparison began. If another one has been recorded since,
-//! the comparison is `Superseded`, and writes nothing.
+//! cluster's metadata. A replica that differs is *distrusted*, and gets replaced. If another
+//! verdict has been recorded since a comparison began, that comparison is `Superseded`, and writes
+//! nothing.
 //!
-//! `RangeZero` is an in-memory range 0 at a given cluster version. Its `follower` starts a node (a
-//! `System`), and `deliver` waits until that node has received all changes.
+//! `RangeZero` is an in-memory range 0 at a given cluster version. Its `start_node` starts a node
+//! (a `System`), and `deliver` waits until that node has received all changes.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use holdfast_wire::system::v1::{DivergenceRecord, RangeRecord};
 use holdfast_wire::v1;
 
 use super::range_zero::RangeZero;
-use crate::consistency::{Baseline, Divergence, Superseded};
+use crate::consistency::{Divergence, PriorVerdict, Superseded};
 use crate::system::System;
 use crate::system_range::layout;
 use crate::system_range::store::delete_step;
@@ -34,20 +34,20 @@ impl Leader {
         let range = RangeZero::at(version);
         let record = RangeRecord { range: Some(v1::Range { id: RANGE.0, ..<_>::default() }) };
         range.put(layout::range_key(RANGE), &record);
-        Self { system: range.follower(version).await, range }
+        Self { system: range.start_node(version).await, range }
     }
 
     /// Begins a comparison.
-    async fn begin(&self) -> Baseline {
+    async fn begin(&self) -> PriorVerdict {
         self.range.deliver(&self.system).await;
-        Baseline::of(&self.system.context.system_range.peek(), RANGE)
+        PriorVerdict::of(&self.system.context.system_range.peek(), RANGE)
     }
 
     /// Finishes a comparison in which `differing` differs, or no replica.
-    async fn finish(&self, baseline: Baseline, differing: Option<u64>) -> Result<(), Superseded> {
+    async fn finish(&self, prior: PriorVerdict, differing: Option<u64>) -> Result<(), Superseded> {
         self.range.deliver(&self.system).await;
         let Some(replica) = differing.map(ReplicaId) else {
-            return self.system.verdicts.forget_difference(&baseline).await;
+            return self.system.verdicts.forget_difference(&prior).await;
         };
         let divergence = Divergence {
             range: RANGE,
@@ -57,7 +57,7 @@ impl Leader {
             remedy: Ok(replica),
             last_replacement: self.system.verdicts.has_replaced_lately().await.1,
         };
-        self.system.verdicts.report_difference(divergence, baseline).await.map(drop)
+        self.system.verdicts.report_difference(divergence, prior).await.map(drop)
     }
 
     /// Runs a whole comparison, and asserts that its verdict is recorded.

@@ -25,9 +25,9 @@ const KEPT_MAX: usize = 64;
 
 /// The cancelled moves, oldest first, each with the monotonic time of its end.
 #[derive(Debug, Default)]
-pub(super) struct Cancelled(VecDeque<(Duration, v1::CancelledMove)>);
+pub(super) struct CancelledMoves(VecDeque<(Duration, v1::CancelledMove)>);
 
-impl Cancelled {
+impl CancelledMoves {
     /// Records a `decision` that was made on `records` and has been written, if it cancels a move.
     pub(super) fn note(&mut self, records: &Records, decision: &Decision, now: Duration) {
         let Decision::Withdraw { range, reason } = decision else { return };
@@ -92,7 +92,7 @@ mod tests {
         Records { moves, ..Records::default() }
     }
 
-    fn cancel(cancelled: &mut Cancelled, range: u64, cause: Cause) {
+    fn cancel(cancelled: &mut CancelledMoves, range: u64, cause: Cause) {
         let reason = Reason::NoRoom(NodeId(4));
         let decision = Decision::Withdraw { range: RangeId(range), reason };
         cancelled.note(&moving(range, cause, 5), &decision, NOW);
@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn a_cancelled_move_is_reported_with_its_reason_for_a_while() {
-        let (mut cancelled, calm) = (Cancelled::default(), Records::default());
+        let (mut cancelled, calm) = (CancelledMoves::default(), Records::default());
         cancel(&mut cancelled, 7, Cause::Balance);
         cancel(&mut cancelled, 8, Cause::Drain);
         let listed = cancelled.list(&calm, NOW + REPORTED_FOR / 2);
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn a_cancelled_move_is_forgotten_once_its_range_has_another() {
-        let mut cancelled = Cancelled::default();
+        let mut cancelled = CancelledMoves::default();
         cancel(&mut cancelled, 7, Cause::Balance);
         assert_eq!(cancelled.list(&moving(7, Cause::Balance, 5), NOW).len(), 1, "an old copy");
         cancelled.forget(&moving(7, Cause::Balance, 6), NOW);
@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn only_the_latest_cancelled_moves_are_kept() {
-        let mut cancelled = Cancelled::default();
+        let mut cancelled = CancelledMoves::default();
         (0..100).for_each(|range| cancel(&mut cancelled, range, Cause::Balance));
         let listed = cancelled.list(&Records::default(), NOW);
         assert_eq!(listed.len(), KEPT_MAX);

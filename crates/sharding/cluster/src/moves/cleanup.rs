@@ -6,9 +6,9 @@
 //! evidence is the log index of a membership without that replica.
 //!
 //! For example, the record of replica 3 says that it was removed at index 43. The verdict is
-//! `Destroy`, and the replica is *condemned*: the node stores its ID as removed, deletes its data,
-//! and then deletes the record. Without evidence, the verdict is `Keep`. If the replica knows a
-//! committed membership after 43 that includes it, the verdict is `Alarm`, and it is kept too.
+//! `Destroy`: the node stores its ID as removed, deletes its data, and then deletes the record.
+//! Without evidence, the verdict is `Keep`. If the replica knows a committed membership after 43
+//! that includes it, the verdict is `Alarm`, and it is kept too.
 //!
 //! The `registry` holds this node's replicas by `GroupId`, a range ID with a replica ID. `Records`
 //! is the node's cached copy of range 0.
@@ -49,7 +49,7 @@ const CONCURRENT_READS: usize = 8;
 const CONCURRENT_DELETIONS: usize = 8;
 
 /// A removed replica, and the revision of its record.
-type Condemned = (GroupId, u64);
+type ReplicaToDestroy = (GroupId, u64);
 
 /// The loop that destroys removed replicas.
 pub(crate) struct ReplicaCleanup {
@@ -83,10 +83,10 @@ impl ReplicaCleanup {
         let candidates = records.removed_from(self.context.own.id()).into_iter();
         let read = candidates.map(|group| async move { (group, self.judge(group).await) });
         let read = stream::iter(read).buffer_unordered(CONCURRENT_READS).collect::<Vec<_>>().await;
-        let mut condemned = Vec::new();
+        let mut to_destroy = Vec::new();
         for (group, judged) in read {
             match judged {
-                Ok((Verdict::Destroy, revision)) => condemned.push((group, revision)),
+                Ok((Verdict::Destroy, revision)) => to_destroy.push((group, revision)),
                 Ok((Verdict::Alarm, _)) if contradictions.insert(group) => tracing::error!(
                     range = %group.range,
                     replica = %group.replica,
@@ -97,12 +97,12 @@ impl ReplicaCleanup {
                 Err(error) => tracing::debug!(range = %group.range, %error, "no evidence now"),
             }
         }
-        if !condemned.is_empty() {
+        if !to_destroy.is_empty() {
             // A simulation may pause the task here.
             holdfast_runtime::stall_point("node destroys replicas").await;
         }
         if self.context.own.recoveries() == Some(recoveries) {
-            self.destroy_condemned(condemned, recoveries).await;
+            self.destroy_all(to_destroy, recoveries).await;
         }
     }
 
@@ -126,11 +126,11 @@ impl ReplicaCleanup {
         Ok((verdict, entry.revision.0))
     }
 
-    async fn destroy_condemned(&self, condemned: Vec<Condemned>, recoveries: u64) {
+    async fn destroy_all(&self, to_destroy: Vec<ReplicaToDestroy>, recoveries: u64) {
         // Store all ids before the first replica is destroyed, so that they share one write.
-        let noted = condemned.iter().map(|(group, _)| self.context.registry.note_removed(*group));
+        let noted = to_destroy.iter().map(|(group, _)| self.context.registry.note_removed(*group));
         let noted = join_all(noted).await;
-        let destroyed = condemned.into_iter().zip(noted);
+        let destroyed = to_destroy.into_iter().zip(noted);
         let destroyed = destroyed.map(|((group, revision), noted)| async move {
             if self.context.own.recoveries() != Some(recoveries) {
                 return;

@@ -23,7 +23,7 @@ use crate::shared::Context;
 use crate::shared::cluster_view::{NodeReports, cluster_view};
 use crate::system_range::layout::Records;
 use crate::system_range::transaction::{Transaction, pinning_transaction_for};
-use crate::system_range::{ATTEMPTS_MAX, BUSY, convert};
+use crate::system_range::{ATTEMPTS_MAX, TOO_MANY_CONFLICTS, convert};
 use crate::versions::OLD_VERSION;
 
 /// Longest maintenance of a node. Until its end, the replicas of the node are not replaced.
@@ -173,7 +173,7 @@ impl MoveCommands {
                 return Ok(response);
             }
         }
-        Err(refused(BUSY))
+        Err(refused(TOO_MANY_CONFLICTS))
     }
 }
 
@@ -239,7 +239,7 @@ fn removed_record(
         let remedy = format!("run `holdfast cluster drain {}` first", node.0);
         return Err(refused(format!("node {} has not been drained; {remedy}", node.0)));
     }
-    if !can_remove(view, node) || is_named(records, node) {
+    if !can_remove(view, node) || is_referenced(records, node) {
         let text = "still has replicas; wait until it is fully drained, or if its ranges have \
                     permanently lost their majority, see `holdfast cluster recover`";
         return Err(refused(format!("node {} {text}", node.0)));
@@ -259,9 +259,9 @@ pub(super) fn last_record(known: &NodeRecord, node: v1::Node) -> NodeRecord {
     }
 }
 
-/// Whether an active record names the node, even for ranges that are not in the view: those that
-/// are being created or dropped.
-pub(super) fn is_named(records: &Records, node: NodeId) -> bool {
+/// Whether an active record refers to the node, even for ranges that are not in the view: those
+/// that are being created or dropped.
+pub(super) fn is_referenced(records: &Records, node: NodeId) -> bool {
     let mut replicas = records.replicas.values().map(|record| convert::replica(&record.value));
     replicas.any(|replica| replica.is_active() && replica.node == node)
         || status::unwritten(records, node) > 0

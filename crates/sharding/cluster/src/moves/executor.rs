@@ -23,8 +23,8 @@ use holdfast_model::{LogIndex, RangeId, ReplicaId};
 use holdfast_placement::{Leading, Membership, MoveStep, Peer, RangeRecords, step};
 use holdfast_replica::Hosted;
 
-use super::local_range::{LocalRange, MoveMemory};
-use super::waits::Waits;
+use super::local_range::{LocalRange, MoveCache};
+use super::waits::MoveWaitReasons;
 use crate::control::{ControlLoop, TICK, TaskPool, Trigger};
 use crate::own_node::Phase;
 use crate::shared::Context;
@@ -115,7 +115,7 @@ async fn advance(range: &LocalRange) -> Result<Option<MoveStep>, ApiError> {
         // Creates empty replicas on their nodes, to be added as learners.
         MoveStep::Create(replicas) => range.create(replicas).await,
         // Records in range 0 that the replica was removed, so that its node destroys it.
-        MoveStep::Condemn(replica) => range.condemn(replica, at.index).await,
+        MoveStep::Condemn(replica) => range.mark_removed(replica, at.index).await,
         MoveStep::EndMove => range.end_move().await,
     }?;
     // `sometimes!` records that a simulation has reached a rare state.
@@ -132,7 +132,7 @@ async fn advance(range: &LocalRange) -> Result<Option<MoveStep>, ApiError> {
 pub(crate) struct MoveExecutor {
     context: Arc<Context>,
     /// The reasons why ranges wait, for `cluster status`.
-    waits: Arc<Waits>,
+    waits: Arc<MoveWaitReasons>,
     /// The steps in progress. Each returns whether its range has nothing more to do.
     tasks: TaskPool<RangeId, bool>,
     /// Whether tasks were running after the previous pass.
@@ -140,21 +140,21 @@ pub(crate) struct MoveExecutor {
     /// Whether all tasks that have finished since then left nothing to do.
     are_all_idle: bool,
     /// The state that each range's move keeps between its steps, in memory only.
-    memories: BTreeMap<RangeId, Arc<MoveMemory>>,
+    caches: BTreeMap<RangeId, Arc<MoveCache>>,
     /// This node's copy of range 0 at the previous pass, and the same records grouped by range.
     known: Arc<layout::Records>,
     copies: BTreeMap<RangeId, RangeRecords>,
 }
 
 impl MoveExecutor {
-    pub(crate) fn new(context: &Arc<Context>, waits: &Arc<Waits>) -> Self {
+    pub(crate) fn new(context: &Arc<Context>, waits: &Arc<MoveWaitReasons>) -> Self {
         Self {
             context: context.clone(),
             waits: waits.clone(),
             tasks: TaskPool::new(),
             had_tasks: false,
             are_all_idle: true,
-            memories: BTreeMap::new(),
+            caches: BTreeMap::new(),
             known: Arc::default(),
             copies: BTreeMap::new(),
         }
@@ -169,21 +169,21 @@ impl MoveExecutor {
             self.known = records;
         }
         let leading = self.movable(&self.known);
-        self.memories.retain(|range, _| leading.contains_key(range));
-        let reasons = self.memories.iter().filter_map(|(id, memory)| Some((*id, memory.reason()?)));
+        self.caches.retain(|range, _| leading.contains_key(range));
+        let reasons = self.caches.iter().filter_map(|(id, cache)| Some((*id, cache.reason()?)));
         self.waits.set_moving(reasons.collect());
-        let lasting = self.memories.iter();
-        let lasting = lasting.filter_map(|(id, memory)| Some((*id, memory.lasting_problem()?)));
+        let lasting = self.caches.iter();
+        let lasting = lasting.filter_map(|(id, cache)| Some((*id, cache.lasting_problem()?)));
         self.waits.set_failing(lasting.collect());
         let unknown = RangeRecords::default();
         for (id, hosted) in leading {
-            let memory = self.memories.entry(id).or_default();
+            let cache = self.caches.entry(id).or_default();
             let copy = self.copies.get(&id).unwrap_or(&unknown);
-            if self.tasks.running().contains(&id) || memory.rests(copy, progress(&hosted)) {
+            if self.tasks.running().contains(&id) || cache.is_paused(copy, progress(&hosted)) {
                 continue;
             }
             let known = self.known.clone();
-            let range = LocalRange::new(&self.context, hosted, known, copy.clone(), memory.clone());
+            let range = LocalRange::new(&self.context, hosted, known, copy.clone(), cache.clone());
             self.tasks.start(id, run_step(range));
         }
     }
@@ -230,7 +230,7 @@ async fn run_step(mut range: LocalRange) -> bool {
     range.ask_hosts().await;
     let stepped = advance(&range).await;
     // Another pass is needed to report that the range no longer waits.
-    let was_held_up = range.is_held_up();
+    let was_held_up = range.is_blocked();
     range.remember(&stepped);
     drop(range);
     if stepped.is_err() {

@@ -4,8 +4,7 @@
 //! should last only a moment, so its age is monitored.
 //!
 //! A *move* adds and removes replicas of one range (shard). The leader of range 0, which stores the
-//! cluster's metadata, plans the moves, and each range's leader executes them. `Waits` collects the
-//! reasons why moves cannot proceed.
+//! cluster's metadata, plans the moves, and each range's leader executes them.
 //!
 //! A `Reason` says why one range's move waits. `Records` is a decoded copy of range 0.
 //! `Trigger::Round` runs the loop's next step when the node's shared timer next wakes its control
@@ -20,7 +19,7 @@ use holdfast_placement::Reason;
 use holdfast_replica::GroupId;
 
 use super::status::MoveStatus;
-use super::waits::Waits;
+use super::waits::MoveWaitReasons;
 use crate::control::{ControlLoop, Trigger};
 use crate::shared::Context;
 use crate::system_range::layout::{Records, is_removed};
@@ -32,7 +31,7 @@ const JOINT_MAX: Duration = Duration::from_secs(10);
 
 /// Statistics of replica moves on one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct MoveFigures {
+pub struct MoveStats {
     /// Ranges led here that get or lose replicas.
     pub moving: u64,
     /// Ranges led here whose move has to wait, except those that only lack a third node: a single
@@ -47,9 +46,9 @@ pub struct MoveFigures {
 
 /// The ranges with a joint membership: the index of its entry, and when it was first seen.
 #[derive(Debug, Default)]
-pub(super) struct Joint(BTreeMap<RangeId, (LogIndex, Duration)>);
+pub(super) struct JointMemberships(BTreeMap<RangeId, (LogIndex, Duration)>);
 
-impl Joint {
+impl JointMemberships {
     /// Replaces the memberships by the `present` ones. One that was there before keeps its age.
     fn update(&mut self, present: BTreeMap<RangeId, LogIndex>, now: Duration) {
         let since = |range, index| match self.0.get(&range) {
@@ -69,11 +68,11 @@ impl Joint {
 /// The loop that measures the age of joint memberships.
 pub(crate) struct JointMonitor {
     context: Arc<Context>,
-    waits: Arc<Waits>,
+    waits: Arc<MoveWaitReasons>,
 }
 
 impl JointMonitor {
-    pub(crate) fn new(context: &Arc<Context>, waits: &Arc<Waits>) -> Self {
+    pub(crate) fn new(context: &Arc<Context>, waits: &Arc<MoveWaitReasons>) -> Self {
         Self { context: context.clone(), waits: waits.clone() }
     }
 
@@ -99,7 +98,7 @@ impl ControlLoop for JointMonitor {
     async fn step(&mut self) -> Trigger {
         let joint = self.joint_memberships();
         self.waits.joint.lock().update(joint, self.context.clock.monotonic());
-        self.context.rounds.rest(POLL_INTERVAL).await;
+        self.context.rounds.sleep_aligned(POLL_INTERVAL).await;
         Trigger::Round
     }
 }
@@ -119,17 +118,17 @@ impl MoveStatus {
 
     /// Returns the statistics of moves. Cost: a pass over all replicas here and the planned moves
     /// of their ranges.
-    pub fn move_figures(&self) -> MoveFigures {
+    pub fn move_figures(&self) -> MoveStats {
         let records = self.context.system_range.load();
         let hosted = self.context.registry.hosted();
         // `waits.moving()` says why the moves of the ranges led here wait, and `waits.planned()`
-        // why moves cannot begin, which only the leader of range 0 knows. `registry.logged()` lists
-        // all replicas with a log here, running or not.
+        // why moves cannot begin, which only the leader of range 0 knows.
+        // `registry.replicas_with_log()` lists all replicas with a log here, running or not.
         let waiting = self.waits.moving();
-        let mut figures = MoveFigures {
+        let mut figures = MoveStats {
             waiting: stuck(&records, &self.waits.planned()),
             unrecorded: unrecorded(&records, &self.context.registry.logged()),
-            ..MoveFigures::default()
+            ..MoveStats::default()
         };
         for (range, _) in hosted.iter().filter(|(_, hosted)| hosted.leads()) {
             if records.moves.contains_key(range) {
@@ -184,7 +183,7 @@ mod tests {
 
     #[test]
     fn a_joint_membership_ages_until_another_one_takes_its_place() {
-        let (mut joint, second) = (Joint::default(), Duration::from_secs);
+        let (mut joint, second) = (JointMemberships::default(), Duration::from_secs);
         let present = |ranges: &[(u64, u64)]| {
             ranges.iter().map(|(range, index)| (RangeId(*range), LogIndex(*index))).collect()
         };

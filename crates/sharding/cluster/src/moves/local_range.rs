@@ -13,7 +13,7 @@
 //! whether it was removed. A variable called `copy` has them from this node's cache of range 0,
 //! which may lag. So a write to range 0 is conditional on every record that it was derived from.
 //!
-//! [`MoveMemory`] is only a cache: the next leader asks the nodes again. It also lets a range with
+//! [`MoveCache`] is not stored: the next leader asks the nodes again. It also lets a range with
 //! nothing to do *pause*, so that the executor skips it. The pause is shorter if the range makes
 //! *progress*, which means that its leader or its applied log index changes.
 
@@ -39,7 +39,7 @@ use prost::Message;
 use super::executor::LeaderView;
 use crate::control::TICK;
 use crate::shared::Context;
-use crate::shared::cluster_view::ROOM_UNKNOWN;
+use crate::shared::cluster_view::FREE_BYTES_UNKNOWN;
 use crate::shared::rounds::{IDLE_INTERVAL, ReplicaProgress, progress};
 use crate::system_range::convert;
 use crate::system_range::layout::{self, forget_plan, may_publish};
@@ -68,7 +68,7 @@ type Writes = (Vec<Compare>, Vec<TxnStep>);
 
 /// A leader's in-memory state of its range's move. The next leader does not need it.
 #[derive(Debug, Default)]
-pub(super) struct MoveMemory {
+pub(super) struct MoveCache {
     /// The reason why the range waited in its last step, and the time at which that expires.
     reason: Mutex<Option<(Reason, Deadline)>>,
     /// The error of the last step, if it failed, and the time from which it is reported.
@@ -77,7 +77,7 @@ pub(super) struct MoveMemory {
     created: Mutex<BTreeSet<ReplicaId>>,
     /// The recent commit indexes, against which a new replica's log is compared to see if it has
     /// caught up.
-    commits: Mutex<Commits>,
+    commits: Mutex<CommitHistory>,
     /// The pause after a step that left nothing to do.
     pause: Mutex<Option<Pause>>,
 }
@@ -94,7 +94,7 @@ struct Pause {
     end_without_progress: Deadline,
 }
 
-impl MoveMemory {
+impl MoveCache {
     /// Begins the pause of a range that had nothing to do with these records and this progress.
     fn pause(&self, copy: RangeRecords, progress: ReplicaProgress) {
         let end_with_progress = Deadline::after(PAUSE_MIN);
@@ -104,7 +104,7 @@ impl MoveMemory {
     }
 
     /// Whether a range with these records and this progress needs no step now.
-    pub(super) fn rests(&self, copy: &RangeRecords, progress: ReplicaProgress) -> bool {
+    pub(super) fn is_paused(&self, copy: &RangeRecords, progress: ReplicaProgress) -> bool {
         self.pause.lock().as_ref().is_some_and(|pause| {
             let end = if pause.progress == progress {
                 pause.end_without_progress
@@ -153,9 +153,9 @@ impl MoveMemory {
 
 /// The last committed entry at moments of the last two seconds, oldest first.
 #[derive(Debug, Default)]
-struct Commits(VecDeque<(Duration, LogIndex)>);
+struct CommitHistory(VecDeque<(Duration, LogIndex)>);
 
-impl Commits {
+impl CommitHistory {
     /// Records the last committed entry, and returns the one of a second ago. As long as that is
     /// unknown, it returns the current one: nothing older can be proven.
     fn note(&mut self, now: Duration, committed: LogIndex) -> LogIndex {
@@ -177,7 +177,7 @@ pub(super) struct LocalRange {
     copy: RangeRecords,
     /// The range's progress before the step.
     progress: ReplicaProgress,
-    memory: Arc<MoveMemory>,
+    cache: Arc<MoveCache>,
     /// The reports of the nodes that get a replica next; `None` for an unreachable one.
     reports: BTreeMap<NodeId, Option<NodeReport>>,
     /// Range 0 as it was read for this step.
@@ -190,24 +190,24 @@ impl LocalRange {
         hosted: Arc<Hosted>,
         known: Arc<layout::Records>,
         copy: RangeRecords,
-        memory: Arc<MoveMemory>,
+        cache: Arc<MoveCache>,
     ) -> Self {
         let (reports, present) = (BTreeMap::new(), OnceLock::new());
         let progress = progress(&hosted);
-        Self { context: context.clone(), hosted, known, copy, progress, memory, reports, present }
+        Self { context: context.clone(), hosted, known, copy, progress, cache, reports, present }
     }
 
     /// Whether the range's last step had to wait, or has failed.
-    pub(super) fn is_held_up(&self) -> bool {
-        let has_waited = self.memory.reason.lock().is_some();
-        has_waited || self.memory.problem.lock().is_some()
+    pub(super) fn is_blocked(&self) -> bool {
+        let has_waited = self.cache.reason.lock().is_some();
+        has_waited || self.cache.problem.lock().is_some()
     }
 
     /// Remembers why the range waits, or that it has nothing to do, and logs a problem that is new.
     pub(super) fn remember(&self, stepped: &Result<Option<MoveStep>, ApiError>) {
         match stepped {
-            Ok(None | Some(MoveStep::Rest)) => self.memory.pause(self.copy.clone(), self.progress),
-            _ => *self.memory.pause.lock() = None,
+            Ok(None | Some(MoveStep::Rest)) => self.cache.pause(self.copy.clone(), self.progress),
+            _ => *self.cache.pause.lock() = None,
         }
         let reason = match stepped {
             // The first members of a range are not committed at once, and no move waits for that.
@@ -217,8 +217,8 @@ impl LocalRange {
             Ok(Some(MoveStep::Wait(reason))) => Some(*reason),
             _ => None,
         };
-        self.memory.set_reason(reason);
-        if let Some(problem) = self.memory.note(stepped.as_ref().err().map(ToString::to_string)) {
+        self.cache.set_reason(reason);
+        if let Some(problem) = self.cache.note(stepped.as_ref().err().map(ToString::to_string)) {
             let range = self.hosted.group.range;
             tracing::info!(%range, problem, "replica move cannot continue yet");
         }
@@ -256,7 +256,7 @@ impl LocalRange {
             Some(None) => Peer { connected_for: None, ..peer },
             Some(Some(report)) => Peer {
                 has_slot: report.free_incoming > 0,
-                has_room: has_room(report.room_bytes, self.hosted.stored_bytes()),
+                has_room: has_disk_space(report.room_bytes, self.hosted.stored_bytes()),
                 ..peer
             },
         }
@@ -285,7 +285,7 @@ impl LocalRange {
         replica: ReplicaId,
         range: v1::Range,
     ) -> Result<(), String> {
-        let descriptor = newcomer(&self.hosted.descriptor, range, replica, node);
+        let descriptor = learner_descriptor(&self.hosted.descriptor, range, replica, node);
         let cluster_id = descriptor.cluster_id.clone();
         let request = CreateReplicaRequest { cluster_id, replicas: vec![descriptor], from_node: 0 };
         let creating = self.context.transport.create_replicas(node, request)?;
@@ -299,7 +299,7 @@ impl LocalRange {
         let status = self.hosted.replica.status();
         let position = status.membership.position.filter(|_| status.role == Role::Leader)?;
         let arriving = self.copy.planned_move.iter().flat_map(|planned_move| &planned_move.add);
-        let created = self.memory.created(&self.copy);
+        let created = self.cache.created(&self.copy);
         let all = status.membership.members.iter().chain(arriving);
         let others = all.filter(|(id, _)| **id != self.hosted.group.replica);
         let peer = |(id, node): (&ReplicaId, &NodeId)| {
@@ -309,7 +309,7 @@ impl LocalRange {
         let peers = others.map(peer).collect();
         let committed = status.committed.map_or(LogIndex(0), |position| position.index);
         let now = self.context.clock.monotonic();
-        let recent = self.memory.commits.lock().note(now, committed);
+        let recent = self.cache.commits.lock().note(now, committed);
         let steady = status.followers.iter().filter(|(id, _)| self.hosted.replica.keeps_pace(**id));
         let committed_before = steady.filter_map(|(_, matched)| *matched).fold(recent, Ord::min);
         Some(LeaderView {
@@ -362,7 +362,7 @@ impl LocalRange {
         let mut problems = Vec::new();
         for (replica, node, created) in join_all(requests).await {
             match created {
-                Ok(()) => drop(self.memory.created.lock().insert(replica)),
+                Ok(()) => drop(self.cache.created.lock().insert(replica)),
                 Err(problem) => {
                     let node = node.0;
                     let replica = replica.0;
@@ -380,7 +380,7 @@ impl LocalRange {
 
     /// Marks a replica as removed, with the index of a membership without it as evidence, if its
     /// record has not changed since it was read.
-    pub(super) async fn condemn(
+    pub(super) async fn mark_removed(
         &self,
         replica: ReplicaId,
         removed_at: LogIndex,
@@ -398,8 +398,8 @@ impl LocalRange {
 
 /// Whether a node that reports `room_bytes` can take a new replica and what is written meanwhile.
 /// A node that has not polled its disk yet cannot, because the disk may be full or hang.
-fn has_room(room_bytes: u64, data_bytes: u64) -> bool {
-    room_bytes != ROOM_UNKNOWN && room_bytes > disk_space_needed(data_bytes)
+fn has_disk_space(room_bytes: u64, data_bytes: u64) -> bool {
+    room_bytes != FREE_BYTES_UNKNOWN && room_bytes > disk_space_needed(data_bytes)
 }
 
 /// Lists `learners` in a range, besides its members.
@@ -411,7 +411,7 @@ fn with_learners(mut range: v1::Range, learners: &BTreeMap<ReplicaId, NodeId>) -
 }
 
 /// Returns the descriptor of a replica that joins the range of the one created from `leader`.
-fn newcomer(
+fn learner_descriptor(
     leader: &ReplicaDescriptor,
     range: v1::Range,
     replica: ReplicaId,
@@ -527,7 +527,7 @@ mod tests {
 
     #[test]
     fn a_second_ago_is_known_only_to_a_leader_that_has_looked_before() {
-        let mut commits = Commits::default();
+        let mut commits = CommitHistory::default();
         let mut note = |ms, index| commits.note(Duration::from_millis(ms), LogIndex(index)).0;
         assert_eq!([note(0, 5), note(500, 6), note(1_000, 7), note(1_500, 8)], [5, 6, 5, 6]);
         assert_eq!(note(10_000, 9), 9, "it did not look for long");
@@ -539,47 +539,47 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_range_with_nothing_to_do_takes_a_turn_once_something_changes_or_after_a_while() {
-        let (memory, copy) = (MoveMemory::default(), RangeRecords::default());
+        let (cache, copy) = (MoveCache::default(), RangeRecords::default());
         let progress = |applied| (LeaderInfo::default(), LogIndex(applied));
-        assert!(!memory.rests(&copy, progress(5)), "it has taken none yet");
-        memory.pause(copy.clone(), progress(5));
-        assert!(memory.rests(&copy, progress(5)) && memory.rests(&copy, progress(6)));
+        assert!(!cache.is_paused(&copy, progress(5)), "it has taken none yet");
+        cache.pause(copy.clone(), progress(5));
+        assert!(cache.is_paused(&copy, progress(5)) && cache.is_paused(&copy, progress(6)));
         let wanted = records().of_range(RANGE);
-        assert!(!memory.rests(&wanted, progress(5)), "a planned move does not wait");
+        assert!(!cache.is_paused(&wanted, progress(5)), "a planned move does not wait");
         holdfast_runtime::sleep(PAUSE_MIN).await;
-        assert!(memory.rests(&copy, progress(5)) && !memory.rests(&copy, progress(6)));
+        assert!(cache.is_paused(&copy, progress(5)) && !cache.is_paused(&copy, progress(6)));
         holdfast_runtime::sleep(IDLE_INTERVAL - PAUSE_MIN).await;
-        assert!(!memory.rests(&copy, progress(5)));
+        assert!(!cache.is_paused(&copy, progress(5)));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_problem_is_told_once_steps_have_failed_for_a_while() {
-        let (memory, problem) = (MoveMemory::default(), || Some("the disk is full".to_owned()));
-        assert_eq!([memory.note(problem()), memory.note(problem())], [problem(), None]);
+        let (cache, problem) = (MoveCache::default(), || Some("the disk is full".to_owned()));
+        assert_eq!([cache.note(problem()), cache.note(problem())], [problem(), None]);
         holdfast_runtime::sleep(REPORT_AFTER / 2).await;
-        memory.note(Some("the disk hangs".into()));
-        assert_eq!(memory.lasting_problem(), None);
+        cache.note(Some("the disk hangs".into()));
+        assert_eq!(cache.lasting_problem(), None);
         holdfast_runtime::sleep(REPORT_AFTER / 2).await;
-        assert_eq!(memory.lasting_problem(), Some("the disk hangs".into()));
-        memory.note(None);
-        memory.note(problem());
-        assert_eq!(memory.lasting_problem(), None, "a step has succeeded meanwhile");
+        assert_eq!(cache.lasting_problem(), Some("the disk hangs".into()));
+        cache.note(None);
+        cache.note(problem());
+        assert_eq!(cache.lasting_problem(), None, "a step has succeeded meanwhile");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_reason_to_wait_is_not_reported_throughout_a_long_step() {
-        let memory = MoveMemory::default();
-        memory.set_reason(Some(Reason::SourceIsBusy));
+        let cache = MoveCache::default();
+        cache.set_reason(Some(Reason::SourceIsBusy));
         holdfast_runtime::sleep(REASON_TTL / 2).await;
-        assert_eq!(memory.reason(), Some(Reason::SourceIsBusy));
+        assert_eq!(cache.reason(), Some(Reason::SourceIsBusy));
         holdfast_runtime::sleep(REASON_TTL).await;
-        assert_eq!(memory.reason(), None);
+        assert_eq!(cache.reason(), None);
     }
 
     #[test]
     fn a_node_gets_a_replica_only_once_it_knows_that_it_has_room() {
-        assert!(has_room(13, 10) && !has_room(12, 10));
-        assert!(!has_room(ROOM_UNKNOWN, 0));
+        assert!(has_disk_space(13, 10) && !has_disk_space(12, 10));
+        assert!(!has_disk_space(FREE_BYTES_UNKNOWN, 0));
     }
 
     #[test]
@@ -635,7 +635,7 @@ mod tests {
             ..ReplicaDescriptor::default()
         };
         let range = with_learners(range(12), &[(NEWCOMER, NodeId(4))].into());
-        let created = newcomer(&leader, range, NEWCOMER, NodeId(4));
+        let created = learner_descriptor(&leader, range, NEWCOMER, NodeId(4));
         assert_eq!((created.replica_id, created.node_id, created.founder), (NEWCOMER.0, 4, false));
         assert_eq!(created.keyspace, "a");
         assert_eq!((created.parent_range_id, created.parent_replica_id), (0, 0));

@@ -43,10 +43,10 @@ pub(crate) use cleanup::ReplicaCleanup;
 pub(crate) use commands::MoveCommands;
 pub(crate) use executor::MoveExecutor;
 pub(crate) use figures::JointMonitor;
-pub use figures::MoveFigures;
+pub use figures::MoveStats;
 pub(crate) use planner::MovePlanner;
 pub use status::MoveStatus;
-pub(crate) use waits::Waits;
+pub(crate) use waits::MoveWaitReasons;
 
 #[cfg(test)]
 pub(crate) use local_range::evidence;

@@ -24,12 +24,12 @@ use holdfast_placement::{ClusterView, Decision, Drift, NodeState, Plan, plan_mov
 use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::{NodeRecord, node_record};
 
-use super::waits::Waits;
+use super::waits::MoveWaitReasons;
 use super::{superseded, traffic};
 use crate::control::{ControlLoop, Trigger};
 use crate::own_node::Phase;
 use crate::shared::Context;
-use crate::shared::cluster_view::{NodeReports, Sizes, cluster_view};
+use crate::shared::cluster_view::{NodeReports, RangeSizes, cluster_view};
 use crate::shared::succession;
 use crate::system_range::convert;
 use crate::system_range::layout::Records;
@@ -42,7 +42,7 @@ const ROUND: Duration = Duration::from_secs(1);
 /// reports, it does not know the sizes of the ranges.
 const FIRST_REPORTS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of joining nodes that become active in one round.
-const ARRIVALS_MAX: usize = 16;
+const ACTIVATIONS_MAX: usize = 16;
 
 /// The in-memory state of a planner. It is reset with each change of range 0's leader.
 #[derive(Default)]
@@ -50,9 +50,9 @@ struct PlannerState {
     /// The time at which this node began to plan.
     since: Option<Duration>,
     /// The latest reports of the nodes, and for how long each unreachable node has been so.
-    heard: NodeReports,
+    node_reports: NodeReports,
     /// The last known size of each range.
-    sizes: Sizes,
+    sizes: RangeSizes,
     /// Decides when the request rates of the ranges, which range 0 records for balancing, must be
     /// replaced with new measurements.
     drift: Drift,
@@ -64,29 +64,28 @@ impl PlannerState {
     /// Returns for how long this node has been the planner, including the pause before its first
     /// plan. It also caps each node's unreachable time at that, because an earlier fault may have
     /// been in the connections of the previous planner, or of this node.
-    fn plans_for(&mut self, now: Duration) -> Duration {
+    fn time_as_planner(&mut self, now: Duration) -> Duration {
         let planned_for = now.saturating_sub(*self.since.get_or_insert(now)) + ROUND;
-        // A node's *silence* is the time for which it has been unreachable.
-        let silences = self.heard.silences.values_mut();
-        silences.for_each(|silence| *silence = (*silence).min(planned_for));
+        let downtimes = self.node_reports.downtimes.values_mut();
+        downtimes.for_each(|downtime| *downtime = (*downtime).min(planned_for));
         planned_for
     }
 
     /// Whether a plan on `records` would equal the last one. It never does while a node is
     /// unreachable, because that node's unreachable time keeps growing.
     fn is_settled(&self, records: &Records) -> bool {
-        self.settled.as_ref().is_some_and(|(known, heard)| {
+        self.settled.as_ref().is_some_and(|(known, node_reports)| {
             known.revision == records.revision
-                && heard.reports == self.heard.reports
-                && heard.silences == self.heard.silences
+                && node_reports.reports == self.node_reports.reports
+                && node_reports.downtimes == self.node_reports.downtimes
         })
     }
 }
 
 /// Returns the plan of `placement`, plus the decisions to delete *orphans*: the records of replicas
 /// whose range was dropped and whose node was removed.
-fn plan(records: &Records, heard: &NodeReports, sizes: &mut Sizes) -> Option<Plan> {
-    let mut view = cluster_view(records, heard)?;
+fn plan(records: &Records, node_reports: &NodeReports, sizes: &mut RangeSizes) -> Option<Plan> {
+    let mut view = cluster_view(records, node_reports)?;
     sizes.complete(&mut view);
     let mut plan = plan_moves(&view);
     plan.decisions.extend(orphans(records, &view));
@@ -97,12 +96,12 @@ fn plan(records: &Records, heard: &NodeReports, sizes: &mut Sizes) -> Option<Pla
 pub(crate) struct MovePlanner {
     context: Arc<Context>,
     /// The reasons why ranges wait, for `cluster status`.
-    waits: Arc<Waits>,
+    waits: Arc<MoveWaitReasons>,
     planner_state: PlannerState,
 }
 
 impl MovePlanner {
-    pub(crate) fn new(context: &Arc<Context>, waits: &Arc<Waits>) -> Self {
+    pub(crate) fn new(context: &Arc<Context>, waits: &Arc<MoveWaitReasons>) -> Self {
         Self {
             context: context.clone(),
             waits: waits.clone(),
@@ -122,47 +121,55 @@ impl MovePlanner {
     async fn plan_once(&self, planner_state: &mut PlannerState) {
         self.context
             .reporter
-            .gather(&self.context.system_range.load(), &mut planner_state.heard)
+            .gather(&self.context.system_range.load(), &mut planner_state.node_reports)
             .await;
         self.record_traffic(planner_state).await;
-        // Load figures differ in each report, so the input of an idle cluster would never seem
+        // Load statistics differ in each report, so the input of an idle cluster would never seem
         // unchanged.
-        planner_state.heard.forget_measurements();
+        planner_state.node_reports.forget_measurements();
         // Load the records again: reports can be slow, and a plan on outdated members is invalid.
         let records = self.context.system_range.load();
         let now = self.context.clock.monotonic();
         // Prunes the list of recently cancelled moves, which operators can see.
         self.waits.cancelled.lock().forget(&records, now);
-        let planned_for = planner_state.plans_for(now);
-        if planned_for < FIRST_REPORTS_TIMEOUT && !has_all_reports(&records, &planner_state.heard) {
+        let planned_for = planner_state.time_as_planner(now);
+        if planned_for < FIRST_REPORTS_TIMEOUT
+            && !has_all_reports(&records, &planner_state.node_reports)
+        {
             return;
         }
         if planner_state.is_settled(&records) {
             return;
         }
         let known = records.clone();
-        let heard = planner_state.heard.clone();
+        let node_reports = planner_state.node_reports.clone();
         let mut sizes = std::mem::take(&mut planner_state.sizes);
         // It takes a while in a large cluster, and clients are served on this thread.
-        let planned =
-            self.context.pool.run(move || (plan(&known, &heard, &mut sizes), sizes, heard));
-        let Ok((plan, sizes, heard)) = planned.await else { return };
+        let planned = self
+            .context
+            .pool
+            .run(move || (plan(&known, &node_reports, &mut sizes), sizes, node_reports));
+        let Ok((plan, sizes, node_reports)) = planned.await else { return };
         planner_state.sizes = sizes;
         let Some(plan) = plan else { return };
-        if let Err(error) = self.write_decisions(&records, &heard, &plan.decisions).await {
+        if let Err(error) = self.write_decisions(&records, &node_reports, &plan.decisions).await {
             tracing::debug!(%error, "decisions are not made now");
         }
-        let is_settled = is_settled(&records, &heard, &plan);
+        let is_settled = is_settled(&records, &node_reports, &plan);
         self.waits.set_planned(plan.waiting, records.nodes.len());
-        planner_state.settled = is_settled.then_some((records, heard));
+        planner_state.settled = is_settled.then_some((records, node_reports));
     }
 
     /// Replaces the request rates in range 0 if they are outdated. The next round retries.
     async fn record_traffic(&self, planner_state: &mut PlannerState) {
         let records = self.context.system_range.load();
         let now = self.context.clock.monotonic();
-        let write =
-            traffic::next_record(&records, &planner_state.heard, &mut planner_state.drift, now);
+        let write = traffic::next_record(
+            &records,
+            &planner_state.node_reports,
+            &mut planner_state.drift,
+            now,
+        );
         let Some(write) = write else { return };
         match self
             .context
@@ -187,15 +194,15 @@ impl MovePlanner {
     async fn write_decisions(
         &self,
         records: &Records,
-        heard: &NodeReports,
+        node_reports: &NodeReports,
         decisions: &[Decision],
     ) -> Result<(), ApiError> {
         let mut all =
             succession::next_deletion(records).unwrap_or_else(|| Transaction::new(records));
-        let mut arrived = arrived(records, heard);
-        arrived.truncate(ARRIVALS_MAX);
-        let removed = superseded::next_removal(records, heard);
-        for (id, record) in arrived.iter().chain(&removed) {
+        let mut ready_to_activate = ready_to_activate(records, node_reports);
+        ready_to_activate.truncate(ACTIVATIONS_MAX);
+        let removed = superseded::next_removal(records, node_reports);
+        for (id, record) in ready_to_activate.iter().chain(&removed) {
             all.put_node(records, id.0, record);
         }
         let made =
@@ -209,7 +216,7 @@ impl MovePlanner {
             tracing::debug!("range 0 has changed since the plan");
             return Ok(());
         }
-        for (node, _) in &arrived {
+        for (node, _) in &ready_to_activate {
             tracing::info!(%node, "node joined the cluster");
         }
         if let Some((node, _)) = removed {
@@ -244,32 +251,32 @@ impl ControlLoop for MovePlanner {
 }
 
 /// Whether nothing is left to do, and nothing is waiting for time to pass.
-fn is_settled(records: &Records, heard: &NodeReports, plan: &Plan) -> bool {
+fn is_settled(records: &Records, node_reports: &NodeReports, plan: &Plan) -> bool {
     let is_calm = plan.decisions.is_empty() && plan.waiting.is_empty();
     is_calm
         && succession::next_deletion(records).is_none()
         && records.moves.is_empty()
-        && arrived(records, heard).is_empty()
+        && ready_to_activate(records, node_reports).is_empty()
 }
 
 /// Whether every reachable node that has replicas, or may get some, has reported.
-fn has_all_reports(records: &Records, heard: &NodeReports) -> bool {
+fn has_all_reports(records: &Records, node_reports: &NodeReports) -> bool {
     let mut nodes = records.nodes.iter().filter(|(_, record)| {
         matches!(convert::node_state(&record.value), NodeState::Active | NodeState::Draining)
     });
     nodes.all(|(id, _)| {
         let id = NodeId(*id);
-        heard.reports.contains_key(&id) || heard.silences.contains_key(&id)
+        node_reports.reports.contains_key(&id) || node_reports.downtimes.contains_key(&id)
     })
 }
 
 /// Returns the joining nodes that have reported under their new ids, with their next records.
-fn arrived(records: &Records, heard: &NodeReports) -> Vec<(NodeId, NodeRecord)> {
+fn ready_to_activate(records: &Records, node_reports: &NodeReports) -> Vec<(NodeId, NodeRecord)> {
     let joining = records.nodes.iter().filter(|(id, record)| {
         let id = NodeId(**id);
         convert::node_state(&record.value) == NodeState::Joining
-            && heard.reports.contains_key(&id)
-            && !heard.silences.contains_key(&id)
+            && node_reports.reports.contains_key(&id)
+            && !node_reports.downtimes.contains_key(&id)
     });
     let active = |record: &NodeRecord| {
         let state = node_record::State::Active.into();
@@ -334,19 +341,19 @@ mod tests {
     #[test]
     fn a_joining_node_becomes_active_once_it_has_spoken() {
         let records = records(&[node_record::State::Active, node_record::State::Joining]);
-        let mut heard = NodeReports::default();
-        assert!(arrived(&records, &heard).is_empty());
-        assert!(!has_all_reports(&records, &heard));
-        heard.reports = [1, 2].map(|id| (NodeId(id), NodeReport::default())).into();
-        assert!(has_all_reports(&records, &heard));
-        let arrived_now = arrived(&records, &heard);
+        let mut node_reports = NodeReports::default();
+        assert!(ready_to_activate(&records, &node_reports).is_empty());
+        assert!(!has_all_reports(&records, &node_reports));
+        node_reports.reports = [1, 2].map(|id| (NodeId(id), NodeReport::default())).into();
+        assert!(has_all_reports(&records, &node_reports));
+        let arrived_now = ready_to_activate(&records, &node_reports);
         assert_eq!(arrived_now.len(), 1);
         assert_eq!(
             (arrived_now[0].0, arrived_now[0].1.state()),
             (NodeId(2), node_record::State::Active)
         );
-        heard.silences.insert(NodeId(2), Duration::from_secs(1));
-        assert!(arrived(&records, &heard).is_empty(), "it has gone again");
+        node_reports.downtimes.insert(NodeId(2), Duration::from_secs(1));
+        assert!(ready_to_activate(&records, &node_reports).is_empty(), "it has gone again");
     }
 
     /// Returns the number of moves on two nodes while a keyspace is being created. Node 1 leads
@@ -374,8 +381,8 @@ mod tests {
         let keyspace = Some(v1::Keyspace { id: 1, replication_factor: 1, ..<_>::default() });
         let keyspace = KeyspaceRecord { keyspace, creating: true, planned, ..<_>::default() };
         set(&layout::keyspace_key("new"), &keyspace.encode_to_vec());
-        let heard = NodeReports { reports: [(NodeId(1), report)].into(), ..<_>::default() };
-        plan(&records, &heard, &mut Sizes::default()).unwrap().decisions.len()
+        let node_reports = NodeReports { reports: [(NodeId(1), report)].into(), ..<_>::default() };
+        plan(&records, &node_reports, &mut RangeSizes::default()).unwrap().decisions.len()
     }
 
     #[test]
@@ -391,32 +398,36 @@ mod tests {
     #[test]
     fn a_new_planner_counts_no_silence_from_before_its_time() {
         let mut planner_state = PlannerState::default();
-        let mut silence = |second, silent_for| {
-            planner_state.heard.silences.insert(NodeId(4), Duration::from_secs(silent_for));
-            planner_state.plans_for(Duration::from_secs(second));
-            planner_state.heard.silences[&NodeId(4)].as_secs()
+        let mut downtime = |second, silent_for| {
+            planner_state.node_reports.downtimes.insert(NodeId(4), Duration::from_secs(silent_for));
+            planner_state.time_as_planner(Duration::from_secs(second));
+            planner_state.node_reports.downtimes[&NodeId(4)].as_secs()
         };
-        assert_eq!([silence(1_000, 400), silence(1_100, 500), silence(1_200, 7)], [1, 101, 7]);
+        assert_eq!([downtime(1_000, 400), downtime(1_100, 500), downtime(1_200, 7)], [1, 101, 7]);
     }
 
     #[test]
     fn a_settled_cluster_is_planned_again_once_something_changes() {
         let mut records = records(&[node_record::State::Active]);
-        let mut heard = NodeReports::default();
-        heard.reports.insert(NodeId(1), NodeReport::default());
-        let plan = plan(&records, &heard, &mut Sizes::default()).unwrap();
-        assert!(is_settled(&records, &heard, &plan));
-        let settled = Some((Arc::new(records.clone()), heard.clone()));
-        let mut planner_state = PlannerState { heard, settled, ..PlannerState::default() };
-        planner_state.heard.now += Duration::from_secs(1);
+        let mut node_reports = NodeReports::default();
+        node_reports.reports.insert(NodeId(1), NodeReport::default());
+        let plan = plan(&records, &node_reports, &mut RangeSizes::default()).unwrap();
+        assert!(is_settled(&records, &node_reports, &plan));
+        let settled = Some((Arc::new(records.clone()), node_reports.clone()));
+        let mut planner_state = PlannerState { node_reports, settled, ..PlannerState::default() };
+        planner_state.node_reports.now += Duration::from_secs(1);
         assert!(planner_state.is_settled(&records), "only time has passed");
-        planner_state.heard.silences.insert(NodeId(1), Duration::from_secs(1));
+        planner_state.node_reports.downtimes.insert(NodeId(1), Duration::from_secs(1));
         assert!(!planner_state.is_settled(&records));
-        planner_state.heard.silences.clear();
+        planner_state.node_reports.downtimes.clear();
         records.revision += 1;
         assert!(!planner_state.is_settled(&records));
         let waiting = [(RangeId(1), Reason::Queued)].into();
-        assert!(!is_settled(&records, &planner_state.heard, &Plan { waiting, ..Plan::default() }));
+        assert!(!is_settled(
+            &records,
+            &planner_state.node_reports,
+            &Plan { waiting, ..Plan::default() }
+        ));
     }
 
     #[test]

@@ -5,8 +5,8 @@
 //! those that its leader has written to range 0. They make up the *cluster map*. A replica also has
 //! its own *record* there, which is marked as removed until its node has destroyed it.
 //!
-//! `Records` is that copy. `Waits` has the reasons why moves cannot proceed, and the recently
-//! cancelled moves. `Context` gives access to the copy and to the local replicas (`hosted`).
+//! `Records` is that copy. `MoveWaitReasons` includes the recently cancelled moves. `Context` gives
+//! access to the copy and to the local replicas (`hosted`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use holdfast_replica::SnapshotProgress;
 use holdfast_wire::system::v1::{NodeRecord, ReplicaRecord};
 use holdfast_wire::v1;
 
-use super::waits::Waits;
+use super::waits::MoveWaitReasons;
 use crate::shared::Context;
 use crate::system_range::convert;
 use crate::system_range::layout::{Records, Versioned, is_removed};
@@ -25,11 +25,11 @@ use crate::system_range::layout::{Records, Versioned, is_removed};
 /// The moves in progress, and the reasons why ranges wait.
 pub struct MoveStatus {
     pub(super) context: Arc<Context>,
-    pub(super) waits: Arc<Waits>,
+    pub(super) waits: Arc<MoveWaitReasons>,
 }
 
 impl MoveStatus {
-    pub(crate) fn new(context: &Arc<Context>, waits: &Arc<Waits>) -> Self {
+    pub(crate) fn new(context: &Arc<Context>, waits: &Arc<MoveWaitReasons>) -> Self {
         Self { context: context.clone(), waits: waits.clone() }
     }
 

@@ -16,20 +16,22 @@ use crate::system_range::transaction::{Transaction, revision_of};
 /// Returns the write that replaces the recorded rates, if that is due. It is not due while a
 /// reachable node has reported no measurement, because its ranges would seem idle.
 ///
-/// `records` is a copy of range 0. `heard` has the nodes' reports, and lists the unreachable nodes
-/// in `silences`.
+/// `records` is a copy of range 0. `node_reports` has the nodes' reports, and lists the unreachable
+/// nodes in `downtimes`.
 pub(super) fn next_record(
     records: &Records,
-    heard: &NodeReports,
+    node_reports: &NodeReports,
     drift: &mut Drift,
     now: Duration,
 ) -> Option<Transaction> {
-    let reachable = heard.reports.iter().filter(|(node, _)| !heard.silences.contains_key(node));
+    let reachable =
+        node_reports.reports.iter().filter(|(node, _)| !node_reports.downtimes.contains_key(node));
     // Each node reports the part of the cluster's requests that it has served.
     let parts: Option<Vec<_>> = reachable.map(|(_, report)| report.traffic.as_ref()).collect();
     // Older cluster versions do not balance by request rates.
     let measured = convert::traffic(&parts.filter(|_| records.allows_spreading())?);
-    let leaders = heard.leaders().into_iter().map(|(range, (node, _))| (range, node)).collect();
+    let leaders =
+        node_reports.leaders().into_iter().map(|(range, (node, _))| (range, node)).collect();
     drift.observe(&records.traffic(), &measured, &leaders, now).then(|| {
         let mut transaction = Transaction::new(records);
         let revision = revision_of(records.traffic.as_ref());

@@ -15,36 +15,36 @@ use holdfast_model::RangeId;
 use holdfast_placement::Reason;
 use holdfast_wire::v1::RangeWait;
 
-use super::cancelled::Cancelled;
-use super::figures::Joint;
+use super::cancelled::CancelledMoves;
+use super::figures::JointMemberships;
 
 /// The reasons that this node knows. The planner and the task that executes moves each replace
 /// their own.
 #[derive(Debug, Default)]
-pub(crate) struct Waits {
+pub(crate) struct MoveWaitReasons {
     /// Reasons of the planner; empty on other nodes.
-    planned: Mutex<Planned>,
+    planned: Mutex<PlannerReasons>,
     /// Reasons why planned moves cannot proceed, for the ranges that this node leads.
     moving: Mutex<BTreeMap<RangeId, Reason>>,
     /// The errors of ranges led here whose steps keep failing.
     failing: Mutex<BTreeMap<RangeId, String>>,
     /// The ranges led here that are in joint consensus, and since when.
-    pub(super) joint: Mutex<Joint>,
+    pub(super) joint: Mutex<JointMemberships>,
     /// The moves that were cancelled while this node was the planner.
-    pub(super) cancelled: Mutex<Cancelled>,
+    pub(super) cancelled: Mutex<CancelledMoves>,
 }
 
 /// The reasons of one plan.
 #[derive(Clone, Debug, Default)]
-struct Planned {
+struct PlannerReasons {
     reasons: BTreeMap<RangeId, Reason>,
     /// The number of node records when the plan was made. Node records are never deleted.
     nodes: usize,
 }
 
-impl Waits {
+impl MoveWaitReasons {
     pub(super) fn set_planned(&self, reasons: BTreeMap<RangeId, Reason>, nodes: usize) {
-        *self.planned.lock() = Planned { reasons, nodes };
+        *self.planned.lock() = PlannerReasons { reasons, nodes };
     }
 
     /// Returns the reasons of the planner; none on other nodes.
@@ -74,7 +74,7 @@ impl Waits {
     /// reason of the range's leader takes precedence, since it is more specific. But only a plan
     /// that knows all nodes may report that another node is needed.
     pub(super) fn report(&self, nodes: usize) -> Vec<RangeWait> {
-        let Planned { reasons: mut planned, nodes: known } = self.planned.lock().clone();
+        let PlannerReasons { reasons: mut planned, nodes: known } = self.planned.lock().clone();
         planned.retain(|_, reason| known >= nodes || !reason.asks_for_a_node());
         let moving = self.moving().into_iter().filter(|(_, reason)| !reason.asks_for_a_node());
         let text = |(range, reason): (RangeId, Reason)| (range, reason.to_string());
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn the_reason_of_a_ranges_leader_takes_the_place_of_the_planners() {
-        let waits = Waits::default();
+        let waits = MoveWaitReasons::default();
         let both = [(RangeId(4), Reason::Queued), (RangeId(5), Reason::Queued)];
         waits.set_planned(both.into(), 3);
         waits.set_moving([(RangeId(5), Reason::NoSuccessor)].into());
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn a_node_is_asked_for_only_by_a_plan_that_knows_all_nodes() {
-        let waits = Waits::default();
+        let waits = MoveWaitReasons::default();
         let report = |nodes| waits.report(nodes).pop().map(|wait| wait.reason);
         let of_range = |reason| BTreeMap::from([(RangeId(4), reason)]);
         waits.set_moving(of_range(Reason::ThirdNodeIsMissing));

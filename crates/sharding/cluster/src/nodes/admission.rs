@@ -27,7 +27,7 @@ use crate::shared::succession;
 use crate::system_range::layout::{Records, VERSION, Versioned};
 use crate::system_range::store::at_revision;
 use crate::system_range::transaction::{Transaction, revision_of};
-use crate::system_range::{ATTEMPTS_MAX, BUSY, convert};
+use crate::system_range::{ATTEMPTS_MAX, TOO_MANY_CONFLICTS, convert};
 use crate::versions::{self, OLD_VERSION};
 
 /// Time limit of an admission. The node retries if it gets no response.
@@ -128,7 +128,7 @@ impl NodeAdmission {
                 }
             }
         }
-        Err(Refused::temporary(BUSY))
+        Err(Refused::temporary(TOO_MANY_CONFLICTS))
     }
 
     /// Checks that the node is reachable at the peer address that it advertises, because the other
@@ -217,7 +217,7 @@ fn admit(records: &Records, request: &JoinRequest, now: Duration) -> Result<Admi
         store_id: request.store_id.clone(),
         newest_version: request.newest_version,
         state: node_record::State::Joining.into(),
-        // 0 stands for a founder.
+        // 0 stands for an initial node, which joined with the bootstrap.
         joined_at_ms: millis(now).max(1),
         maintained_until_ms: 0,
         weight_changed_at_ms: 0,

@@ -43,7 +43,7 @@ impl LiveDataCounter {
 
     /// Returns the replicas that have to begin or to end counting, and whether each has a quota.
     /// Those whose size is unknown come before those that are only counted to prepare for a split.
-    fn miscounted(&self) -> Vec<(Arc<Hosted>, bool)> {
+    fn replicas_to_recount(&self) -> Vec<(Arc<Hosted>, bool)> {
         let map = self.context.map.load();
         let if_wrong = |hosted: &Arc<Hosted>| {
             // Whether a keyspace has a quota is not known before it is in the map.
@@ -118,7 +118,7 @@ impl ControlLoop for LiveDataCounter {
 
     /// Starts counting the replicas whose keyspaces have a quota, and stops counting the others.
     async fn step(&mut self) -> Trigger {
-        for (hosted, has_quota) in self.miscounted() {
+        for (hosted, has_quota) in self.replicas_to_recount() {
             if let Err(problem) = self.recount(&hosted, has_quota).await {
                 let range = hosted.group.range;
                 tracing::debug!(%range, problem, "the live data is not counted yet");

@@ -22,7 +22,7 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
 impl Quotas {
     /// Releases all marks of a range that this node leads, if a voter is short of disk space and
     /// the marks keep old versions from being removed.
-    pub(crate) async fn release_marks_without_room(&self, hosted: &Hosted) {
+    pub(crate) async fn release_marks_if_low_on_space(&self, hosted: &Hosted) {
         let reader = hosted.replica.reader();
         let Some(oldest) = reader.kept_marks().iter().map(|mark| mark.revision).min() else {
             return;

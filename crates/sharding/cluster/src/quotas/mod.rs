@@ -7,11 +7,8 @@
 //! seconds. Until a scan (`count.rs`) has measured a replica's live data, the size of its files is
 //! used. `sizes.rs` adds the sizes up.
 //!
-//! A range is one shard of a keyspace, and its *live data* is its current keys and values. In
-//! names, *room* means that a range may accept more data: its keyspace is below the quota, and most
-//! of its replicas have free disk space.
+//! A range is one shard of a keyspace, and its *live data* is its current keys and values.
 //!
-//! `Sources` are the inputs of one measurement, and `Local` is the size of a replica on this node.
 //! A *round* is one pass of the control loop that measures the keyspaces.
 
 mod count;
@@ -28,7 +25,7 @@ use holdfast_gateway::api::Usage;
 use holdfast_kv::LiveData;
 use holdfast_model::{ClusterMap, KeyspaceDescriptor, KeyspaceId, KeyspaceLimits, RangeId};
 
-use self::sizes::{Local, Sizes, Sources};
+use self::sizes::{LocalSize, SizeSources, SpanSizes};
 use crate::shared::Context;
 
 pub(crate) use count::LiveDataCounter;
@@ -52,7 +49,7 @@ pub struct Quotas {
     /// Usage of the keyspaces with a quota.
     usages: ArcSwap<Usages>,
     /// The sizes of the last measurement.
-    sizes: ArcSwap<BTreeMap<KeyspaceId, Sizes>>,
+    sizes: ArcSwap<BTreeMap<KeyspaceId, SpanSizes>>,
     /// Held while keyspaces are measured and the ranges are told to reject or accept writes.
     measuring: Mutex<()>,
 }
@@ -91,13 +88,13 @@ impl Quotas {
         let map = self.context.map.load();
         let Some(keyspace) = map.keyspace_of_range(range) else { return false };
         // The last measurement may decide this without a new one.
-        if let Some(has_room) = has_known_room(self.usage(keyspace.id)) {
+        if let Some(has_room) = is_known_writable(self.usage(keyspace.id)) {
             return has_room;
         }
         if self.with_sources(|sources| self.measure_one(&map, keyspace, sources)).0.is_used_up() {
             return false;
         }
-        self.refuse_growth_without_room();
+        self.enforce_space_limits();
         true
     }
 
@@ -132,7 +129,7 @@ impl Quotas {
         let hosted = self.context.registry.hosted();
         let led =
             hosted.values().filter(|one| usages.contains_key(&one.range.keyspace) && one.leads());
-        let reports = led.filter_map(|one| Some(Local::of(one)?.report(one.group.range)));
+        let reports = led.filter_map(|one| Some(LocalSize::of(one)?.report(one.group.range)));
         self.context.transport.publish_sizes(reports.collect());
         usages
     }
@@ -141,8 +138,8 @@ impl Quotas {
         &self,
         map: &ClusterMap,
         keyspace: &KeyspaceDescriptor,
-        sources: &Sources<'_>,
-    ) -> (Usage, Sizes) {
+        sources: &SizeSources<'_>,
+    ) -> (Usage, SpanSizes) {
         let mut sizes = self.sizes.load().get(&keyspace.id).cloned().unwrap_or_default();
         let ranges = map.ranges_of(&keyspace.name).unwrap_or_default();
         let LiveData { keys, bytes } = sizes.measure(&ranges, sources);
@@ -155,12 +152,12 @@ impl Quotas {
         (usage, sizes)
     }
 
-    fn with_sources<T>(&self, measure: impl FnOnce(&Sources<'_>) -> T) -> T {
+    fn with_sources<T>(&self, measure: impl FnOnce(&SizeSources<'_>) -> T) -> T {
         let hosted = self.context.registry.hosted();
         // Usually all ranges are hosted here.
         let reported = LazyCell::new(|| self.context.transport.sizes());
-        measure(&Sources {
-            local: &|range| Local::of(hosted.get(&range)?),
+        measure(&SizeSources {
+            local: &|range| LocalSize::of(hosted.get(&range)?),
             reported: &|range| reported.get(&range).copied(),
         })
     }
@@ -185,7 +182,7 @@ impl Quotas {
     /// Makes the ranges led here reject writes that add data if their keyspace has used up its
     /// quota, or if most of their replicas are out of disk space. Checking only this node's disk
     /// would let the other disks fill to the last byte.
-    pub(crate) fn refuse_growth_without_room(&self) {
+    pub(crate) fn enforce_space_limits(&self) {
         self.with_usages(|usages| {
             if usages.values().any(Usage::is_used_up) {
                 // Compactions free space without any change that would start a round.
@@ -199,7 +196,7 @@ impl Quotas {
                 hosted.want_space(is_used_up);
                 // A keyspace may have been above its quota when it was backed up.
                 let is_limited = is_used_up && !hosted.replica.reader().is_suspended();
-                let has_room = || !is_limited && self.context.fitness.has_room_for(hosted);
+                let has_room = || !is_limited && self.context.fitness.has_disk_space_for(hosted);
                 hosted.replica.refuse_growth(hosted.leads() && !has_room());
             }
         });
@@ -208,7 +205,7 @@ impl Quotas {
 
 /// Whether a range that has just rejected a write accepts it now, by the last known usage of its
 /// keyspace; `None` if the keyspace has to be measured.
-fn has_known_room(usage: Option<Usage>) -> Option<bool> {
+fn is_known_writable(usage: Option<Usage>) -> Option<bool> {
     match usage {
         // The range was not refused because of a quota.
         None => Some(false),
@@ -226,8 +223,8 @@ mod tests {
     #[test]
     fn a_refusal_that_is_older_than_the_room_is_no_full_disk() {
         let usage = |used_keys| Some(Usage { quota_keys: 5, used_keys, ..Usage::default() });
-        assert_eq!(has_known_room(usage(5)), None);
-        assert_eq!(has_known_room(usage(4)), Some(true));
-        assert_eq!(has_known_room(None), Some(false));
+        assert_eq!(is_known_writable(usage(5)), None);
+        assert_eq!(is_known_writable(usage(4)), Some(true));
+        assert_eq!(is_known_writable(None), Some(false));
     }
 }

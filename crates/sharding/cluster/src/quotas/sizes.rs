@@ -21,7 +21,7 @@ use holdfast_wire::peer::v1::RangeSize;
 
 /// The size of a replica on this node.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Local {
+pub(super) struct LocalSize {
     span: Span,
     size: LiveData,
     /// Whether it leads, or is a voter whose content is not known to differ from the others.
@@ -30,18 +30,18 @@ pub(super) struct Local {
 }
 
 /// The sources of one measurement.
-pub(super) struct Sources<'a> {
+pub(super) struct SizeSources<'a> {
     /// Returns this node's replica of a range, unless it is empty.
-    pub(super) local: &'a dyn Fn(RangeId) -> Option<Local>,
+    pub(super) local: &'a dyn Fn(RangeId) -> Option<LocalSize>,
     /// Returns the size that the leader of a range has reported.
     pub(super) reported: &'a dyn Fn(RangeId) -> Option<RangeSize>,
 }
 
 /// The last known sizes of the spans of one keyspace.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Sizes(BTreeMap<Span, LiveData>);
+pub(super) struct SpanSizes(BTreeMap<Span, LiveData>);
 
-impl Local {
+impl LocalSize {
     pub(super) fn of(hosted: &Hosted) -> Option<Self> {
         // `Hosted` is a running replica. `counted` returns `None` if it is empty.
         let (span, size) = hosted.counted()?;
@@ -57,13 +57,13 @@ impl Local {
     }
 }
 
-impl Sizes {
+impl SpanSizes {
     /// Measures all `ranges` (shards) of the keyspace, and the new ranges (children) of their
     /// planned splits. Returns the total.
     pub(super) fn measure(
         &mut self,
         ranges: &[&RangeDescriptor],
-        sources: &Sources<'_>,
+        sources: &SizeSources<'_>,
     ) -> LiveData {
         for range in ranges {
             self.note(range, sources);
@@ -76,7 +76,7 @@ impl Sizes {
     }
 
     /// Records the size of `range`: that of a current local voter, or else its leader's report.
-    fn note(&mut self, range: &RangeDescriptor, sources: &Sources<'_>) {
+    fn note(&mut self, range: &RangeDescriptor, sources: &SizeSources<'_>) {
         let local = (sources.local)(range.id);
         let is_current = local.is_some_and(|local| local.is_whole && range.span.covers(local.span));
         let reported = if is_current { None } else { (sources.reported)(range.id) };
@@ -145,19 +145,19 @@ mod tests {
         }
     }
 
-    fn voter(span: Span, keys: u64) -> Local {
-        Local { span, is_whole: true, size: LiveData { keys, bytes: 10 * keys } }
+    fn voter(span: Span, keys: u64) -> LocalSize {
+        LocalSize { span, is_whole: true, size: LiveData { keys, bytes: 10 * keys } }
     }
 
     /// Returns the number of keys, given the replicas of parent and child here and at the leaders.
     fn keys(
-        sizes: &mut Sizes,
+        sizes: &mut SpanSizes,
         map: &[RangeDescriptor],
-        here: [Option<Local>; 2],
-        leaders: [Option<Local>; 2],
+        here: [Option<LocalSize>; 2],
+        leaders: [Option<LocalSize>; 2],
     ) -> u64 {
         let at = |range: RangeId| usize::from(range == CHILD);
-        let sources = Sources {
+        let sources = SizeSources {
             local: &|range| here[at(range)],
             reported: &|range| Some(leaders[at(range)]?.report(range)),
         };
@@ -178,7 +178,7 @@ mod tests {
             parents.map(|parent| [[parent, None], [parent, Some(voter(upper, 90))]]).concat();
         for map in [&before[..], &planned, &published] {
             for (here, leaders) in states.iter().flat_map(|a| states.iter().map(|b| (*a, *b))) {
-                let mut sizes = Sizes::default();
+                let mut sizes = SpanSizes::default();
                 keys(&mut sizes, &before, [whole, None], [None; 2]);
                 assert_eq!(keys(&mut sizes, map, here, leaders), 100, "{here:?} {leaders:?}");
                 let emptied = [Some(voter(lower, 1)), Some(voter(upper, 2))];
@@ -193,9 +193,10 @@ mod tests {
     fn replica_that_may_lack_data_counts_only_until_its_leader_reports() {
         let map = [range(PARENT, Span::ALL, None)];
         let (own, leader) = (voter(Span::ALL, 1), Some(voter(Span::ALL, 9)));
-        let learner = Local { is_whole: false, ..own };
-        let sum =
-            |here, leader| keys(&mut Sizes::default(), &map, [Some(here), None], [leader, None]);
+        let learner = LocalSize { is_whole: false, ..own };
+        let sum = |here, leader| {
+            keys(&mut SpanSizes::default(), &map, [Some(here), None], [leader, None])
+        };
         assert_eq!([sum(own, leader), sum(learner, leader), sum(learner, None)], [1, 9, 1]);
     }
 }

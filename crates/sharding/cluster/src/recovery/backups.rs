@@ -22,9 +22,9 @@
 //! * `RangeRemains` are the remaining replicas of one range. A `Sound` one runs and is not known to
 //!   be wrong, and a `Retired` one is unusable. A survivor is *lossless* if its log certainly has
 //!   every acknowledged write.
-//! * The `Inventory` has a `Listed` for each keyspace, with its ranges and their *spans* (intervals
-//!   of key hashes). Its `Source` is where the recovery has learned of it, such as range 0 or a
-//!   backup. A *suspended* keyspace rejects all clients.
+//! * The `Inventory` lists each keyspace with its ranges and their *spans* (intervals of key
+//!   hashes), and where the recovery has learned of it, such as range 0 or a backup. A *suspended*
+//!   keyspace rejects all clients.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ use holdfast_placement::recovery::{Condition, Fate, RangeRemains};
 use holdfast_wire::system::v1::KeyspaceRecord;
 use holdfast_wire::v1::{self, BackupComparison, RecoveryAction};
 
-use super::inventory::{Inventory, Listed, Source};
+use super::inventory::{Inventory, KeyspaceEntry, KeyspaceSource};
 use super::splits::span_of;
 use super::surveys::{SYSTEM_RANGE, Surveys};
 use crate::system_range::layout::Records;
@@ -45,12 +45,14 @@ use crate::versions::OWNERS;
 /// Compares what remains of `range` with its backup.
 pub(super) fn compare(
     surveys: &Surveys,
-    listed: &Listed,
+    listed: &KeyspaceEntry,
     range: &v1::Range,
     remains: &RangeRemains,
 ) -> BackupComparison {
     let (survivor, is_lossless) = match remains.fate() {
-        Fate::NoSurvivor if listed.source == Source::Backup => return BackupComparison::OnlyCopy,
+        Fate::NoSurvivor if listed.source == KeyspaceSource::Backup => {
+            return BackupComparison::OnlyCopy;
+        }
         Fate::Force { survivor, is_lossless } if range.id != SYSTEM_RANGE.0 => {
             (survivor, is_lossless)
         }
@@ -126,11 +128,15 @@ pub(super) fn fill_settings(
 /// Returns whether a backup has a newer keyspace (one with a higher ID) of the same name, to which
 /// the caller will give that name. The older one must not serve clients until then, since their
 /// writes would vanish with it.
-pub(super) fn is_superseded(listed: &Listed, surveys: &Surveys, inventory: &Inventory) -> bool {
+pub(super) fn is_superseded(
+    listed: &KeyspaceEntry,
+    surveys: &Surveys,
+    inventory: &Inventory,
+) -> bool {
     let own = &listed.keyspace;
     // A recovery names a keyspace `NAME-ID` if its own name is taken.
-    let awaits_name = |newer: &Listed| {
-        !matches!(newer.source, Source::Record { .. })
+    let awaits_name = |newer: &KeyspaceEntry| {
+        !matches!(newer.source, KeyspaceSource::Record { .. })
             || newer.keyspace.name.ends_with(&format!("-{}", newer.keyspace.id))
     };
     surveys.cluster_version() >= OWNERS

@@ -7,7 +7,7 @@
 //! 1. *Fence* the nodes, so that they reject the lost nodes and pause the affected ranges.
 //! 2. *Force* each such range: make its newest replica, the *survivor*, the only member.
 //! 3. *Discard* the other replicas, and *recreate* the ranges that have no survivor.
-//! 4. *Mend* (update) range 0 to match the result, and *release* the nodes from the fence.
+//! 4. *Repair* the records of range 0 to match the result, and *release* the nodes from the fence.
 //!
 //! For example, range 7 has voters on the nodes 1 to 5, of which 3, 4 and 5 are lost. The *plan*,
 //! which the operator must confirm, lists these three and says that node 1 has the survivor. Nodes
@@ -21,7 +21,8 @@
 //! * No step is taken while the plan may lose more than the one that the operator confirmed.
 //! * Range 0 is read before the surveys and written only if no decision was made since. A
 //!   coordinator that has been superseded therefore cannot change it after the release.
-//! * Nodes are released (resume normal operation) only when each has a copy of the mended range 0.
+//! * Nodes are released (resume normal operation) only when each has a copy of the repaired
+//!   range 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::slice;
@@ -46,10 +47,10 @@ use holdfast_wire::v1;
 use prost::Message;
 
 use super::inventory::Inventory;
-use super::mend::{self, Mending, OPERATIONS_MAX};
+use super::mend::{self, MetadataRepair, OPERATIONS_MAX};
 use super::plan::{check_survivors, is_worse, plan, reported};
 use super::surveys::{SYSTEM_RANGE, Surveys, listed};
-use super::{Participant, backups};
+use super::{RecoveryParticipant, backups};
 use crate::shared::Context;
 use crate::shared::first_placement::descriptors;
 use crate::system_range::layout::{self, Records};
@@ -59,7 +60,7 @@ use crate::versions::STALE_LEASES;
 
 /// The time for which a lost node must have been unreachable from all nodes, unless the setting
 /// `dead_after`, after which a node's replicas are replaced, is shorter.
-const SILENCE_MIN: Duration = Duration::from_secs(60);
+const DOWNTIME_MIN: Duration = Duration::from_secs(60);
 /// Longest wait for one survey.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(4);
 /// Attempts to get the survey of a node.
@@ -73,19 +74,19 @@ const PAUSE: Duration = Duration::from_millis(100);
 const TERM_MARGIN: u64 = 1_000;
 
 /// Serves the requests of the service `Recovery`.
-pub(crate) struct Coordinator {
+pub(crate) struct RecoveryCoordinator {
     context: Arc<Context>,
     /// The time for which a lost node must have been unreachable.
-    silence_min: Duration,
+    downtime_min: Duration,
     /// Executes the steps on this node, and sends them to the others.
-    participant: Arc<Participant>,
+    participant: Arc<RecoveryParticipant>,
     /// Held during a recovery, since nodes cannot tell two coordinators on one node apart.
     recovery_lock: tokio::sync::Mutex<()>,
 }
 
 /// One request for a recovery, while it runs.
-struct Run<'a> {
-    coordinator: &'a Coordinator,
+struct RecoveryRun<'a> {
+    coordinator: &'a RecoveryCoordinator,
     /// The plan that the operator has confirmed.
     confirmed: v1::RecoveryPlan,
     /// The operator's choice for ranges of which no usable replica remains.
@@ -107,7 +108,7 @@ struct Run<'a> {
 }
 
 /// The state that one round has found.
-struct Round {
+struct RoundState {
     /// Range 0, or this node's copy while it is unavailable.
     records: Arc<Records>,
     surveys: Surveys,
@@ -115,11 +116,11 @@ struct Round {
     inventory: Inventory,
 }
 
-impl Coordinator {
-    pub(crate) fn new(context: &Arc<Context>, participant: &Arc<Participant>) -> Self {
+impl RecoveryCoordinator {
+    pub(crate) fn new(context: &Arc<Context>, participant: &Arc<RecoveryParticipant>) -> Self {
         Self {
             context: context.clone(),
-            silence_min: SILENCE_MIN.min(context.dead_after),
+            downtime_min: DOWNTIME_MIN.min(context.dead_after),
             participant: participant.clone(),
             recovery_lock: tokio::sync::Mutex::default(),
         }
@@ -170,7 +171,7 @@ impl Coordinator {
         if confirmed.cluster_id != self.context.own.cluster().to_bytes().as_slice() {
             return Err(ApiError::Invalid("the plan was made for another cluster".into()));
         }
-        let mut run = Run {
+        let mut run = RecoveryRun {
             coordinator: self,
             confirmed,
             without_survivor,
@@ -233,7 +234,7 @@ impl Coordinator {
         backups: Option<&v1::RecoveryBackups>,
         records: Arc<Records>,
         is_first: bool,
-    ) -> Result<Round, String> {
+    ) -> Result<RoundState, String> {
         let (surveys, failed) = self.survey_all(lost, backups, &records).await;
         if let Some(NodeId(node)) = surveys.nodes.keys().find(|node| surveys.gone().contains(node))
         {
@@ -258,10 +259,10 @@ impl Coordinator {
             ));
         }
         if is_first {
-            surveys.check(self.silence_min)?;
+            surveys.check(self.downtime_min)?;
         }
         let inventory = Inventory::of(&records, &surveys)?;
-        Ok(Round { records, surveys, inventory })
+        Ok(RoundState { records, surveys, inventory })
     }
 
     async fn survey_node(
@@ -274,7 +275,7 @@ impl Coordinator {
         let attempts = async {
             for _ in 0..SURVEY_ATTEMPTS {
                 let step = Step::Survey(SurveyStep { lost_node_ids: lost.to_vec() });
-                match self.participant.ask(node, address, step).await {
+                match self.participant.send_step(node, address, step).await {
                     Ok(response) => return response.survey,
                     Err(error) => problem = error,
                 }
@@ -295,7 +296,7 @@ impl Coordinator {
         let executed = steps.into_iter().map(|(node, step)| async move {
             let described = surveys.nodes.get(&node).and_then(|survey| survey.node.as_ref());
             let address = described.map_or("", |described| &described.peer_address);
-            let response = self.participant.ask(node, address, step).await;
+            let response = self.participant.send_step(node, address, step).await;
             let response = response.map_err(|problem| format!("node {}: {problem}", node.0))?;
             match response.results.iter().find(|result| result.outcome() != Outcome::Done) {
                 Some(one) => {
@@ -309,7 +310,7 @@ impl Coordinator {
     }
 }
 
-impl Run<'_> {
+impl RecoveryRun<'_> {
     /// Takes steps until the nodes are released or the plan is worse. The deadline bounds the loop.
     async fn finish(&mut self) -> Result<v1::RecoverResponse, String> {
         let coordinator = self.coordinator;
@@ -366,7 +367,7 @@ impl Run<'_> {
 
     /// Reads range 0 once it is available. Until then, returns this node's copy.
     async fn read_system_range(&mut self) -> Arc<Records> {
-        let Context { system_range, follower, .. } = &*self.coordinator.context;
+        let Context { system_range, metadata_watcher, .. } = &*self.coordinator.context;
         let mut timeouts = Backoff::new(READ_MIN, ACCESS_TIMEOUT);
         while self.reads_system_range {
             let deadline = self.deadline.min(Deadline::after(timeouts.advance()));
@@ -374,7 +375,7 @@ impl Run<'_> {
                 async { system_range.store()?.records(ReadLevel::Linearizable, deadline).await };
             match read.await {
                 Ok(records) => {
-                    follower.publish(&records);
+                    metadata_watcher.publish(&records);
                     return Arc::new(records);
                 }
                 Err(error) => self.activity = format!("reading the system range ({error})"),
@@ -385,7 +386,11 @@ impl Run<'_> {
     }
 
     /// Takes the next step. Returns whether it was the last one.
-    async fn take_step(&mut self, round: &Round, plan: &v1::RecoveryPlan) -> Result<bool, String> {
+    async fn take_step(
+        &mut self,
+        round: &RoundState,
+        plan: &v1::RecoveryPlan,
+    ) -> Result<bool, String> {
         let step = recovery_step(&Situation {
             attempt: self.attempt,
             nodes: &round.surveys.node_fences(),
@@ -408,7 +413,7 @@ impl Run<'_> {
             }
             RecoveryStep::Discard(replicas) => self.discard(&round.surveys, &replicas).await?,
             RecoveryStep::Recreate(ranges) => self.recreate(round, &ranges).await?,
-            RecoveryStep::Mend => return self.mend(round).await,
+            RecoveryStep::Mend => return self.repair_metadata(round).await,
         }
         Ok(false)
     }
@@ -439,7 +444,7 @@ impl Run<'_> {
 
     async fn force(
         &mut self,
-        round: &Round,
+        round: &RoundState,
         survivors: &[(RangeId, Survivor)],
     ) -> Result<(), String> {
         self.activity = "rebuilding ranges from their survivors".into();
@@ -496,9 +501,9 @@ impl Run<'_> {
     }
 
     /// Allocates replica IDs in range 0, and creates as many of `ranges` as one transaction allows.
-    async fn recreate(&mut self, round: &Round, ranges: &[RangeId]) -> Result<(), String> {
+    async fn recreate(&mut self, round: &RoundState, ranges: &[RangeId]) -> Result<(), String> {
         self.activity = "creating ranges without a survivor".into();
-        let Round { records, surveys, inventory } = round;
+        let RoundState { records, surveys, inventory } = round;
         if let Some((name, cancellation)) = mend::cancellation(records, inventory, ranges) {
             self.warnings.insert(format!(
                 "keyspace {name:?} has lost a range, so its replacement of another one is canceled"
@@ -550,10 +555,10 @@ impl Run<'_> {
     }
 
     /// Writes one transaction, or releases the nodes. Returns whether they are released.
-    async fn mend(&mut self, round: &Round) -> Result<bool, String> {
+    async fn repair_metadata(&mut self, round: &RoundState) -> Result<bool, String> {
         self.activity = "updating the system range".into();
-        let Round { records, surveys, inventory } = round;
-        let mending = Mending::new(records, surveys, inventory);
+        let RoundState { records, surveys, inventory } = round;
+        let mending = MetadataRepair::new(records, surveys, inventory);
         self.warnings.extend(mending.warnings.iter().cloned());
         if let Some(transaction) = mending.next_transaction() {
             self.decide(records, transaction).await;
@@ -612,7 +617,7 @@ struct StartingPoints {
 }
 
 impl StartingPoints {
-    fn of(Round { records, surveys, inventory }: &Round) -> Self {
+    fn of(RoundState { records, surveys, inventory }: &RoundState) -> Self {
         let mut terms = surveys.seen_terms();
         for (id, known) in &records.ranges {
             let published = known.value.range.as_ref().map_or(0, |range| range.membership_term);

@@ -28,8 +28,8 @@ use holdfast_placement::recovery::{Fate, RangeRemains, Survivor};
 use holdfast_wire::system::v1::{KeyspaceRecord, ReplicaDescriptor};
 use holdfast_wire::v1;
 
-use super::mend::MARGIN;
-use super::splits::{Evidence, applied_by, span_of};
+use super::mend::ID_GAP;
+use super::splits::{SplitEvidence, applied_by, span_of};
 use super::surveys::{SYSTEM_RANGE, Surveys};
 use crate::keyspaces::is_out_of_service;
 use crate::system_range::layout::{Records, Versioned, system_keyspace};
@@ -40,7 +40,7 @@ const SALVAGE: &str = "save what remains with `holdfast backup create STORE --sa
 
 /// The source from which a keyspace is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Source {
+pub(super) enum KeyspaceSource {
     /// A record of range 0, at this revision.
     Record { revision: u64, is_creating: bool },
     /// The cluster map of a remaining node.
@@ -54,10 +54,10 @@ pub(super) enum Source {
 
 /// A keyspace with all its ranges.
 #[derive(Clone, Debug)]
-pub(super) struct Listed {
+pub(super) struct KeyspaceEntry {
     pub(super) keyspace: v1::Keyspace,
     pub(super) ranges: BTreeMap<RangeId, v1::Range>,
-    pub(super) source: Source,
+    pub(super) source: KeyspaceSource,
     /// Whether any range has split or begun to, so that its replicas can have different spans.
     pub(super) has_split: bool,
     /// The ranges whose splits the recovery undoes: they take back their children's spans.
@@ -70,16 +70,16 @@ pub(super) struct Listed {
     pub(super) splitting: BTreeSet<RangeId>,
     /// The ranges whose child is corrupt, so that their survivor may have to discard the `Split`
     /// entry. That may lose writes.
-    pub(super) doubtful: BTreeSet<RangeId>,
+    pub(super) with_corrupt_child: BTreeSet<RangeId>,
 }
 
 /// The keyspaces of the cluster, and what remains of their ranges.
 #[derive(Debug, Default)]
 pub(super) struct Inventory {
     /// The keyspaces to keep, by ID.
-    pub(super) kept: BTreeMap<u64, Listed>,
+    pub(super) kept: BTreeMap<u64, KeyspaceEntry>,
     /// Those that were being dropped, and unneeded ones of which some range has no survivor.
-    pub(super) abandoned: BTreeMap<u64, Listed>,
+    pub(super) abandoned: BTreeMap<u64, KeyspaceEntry>,
     /// The remaining replicas of each range of the keyspaces to keep.
     pub(super) remains: BTreeMap<RangeId, RangeRemains>,
 }
@@ -101,7 +101,7 @@ impl Inventory {
         inventory.add_backed_up(records, surveys);
         let mut remains = surveys.remains();
         // All that is known about splits, from which `settle` derives each keyspace's ranges.
-        let mut evidence = Evidence::of(records, surveys, &remains);
+        let mut evidence = SplitEvidence::of(records, surveys, &remains);
         inventory.abandoned.values_mut().for_each(|listed| evidence.add_leftovers(listed));
         for (id, mut listed) in std::mem::take(&mut inventory.kept) {
             if !evidence.settle(&mut listed, &mut remains) {
@@ -111,8 +111,8 @@ impl Inventory {
             let of_range = |id: &RangeId| (*id, remains.remove(id).unwrap_or_default());
             let mut ranges: BTreeMap<_, _> = listed.ranges.keys().map(of_range).collect();
             let is_incomplete = ranges.values().any(|range| range.fate() == Fate::NoSurvivor);
-            // `is_dispensable`: it was never in use, or has been dropped.
-            if is_incomplete && listed.is_dispensable(surveys) {
+            // It was never in use, or has been dropped.
+            if is_incomplete && listed.is_unneeded(surveys) {
                 inventory.abandoned.insert(id, listed);
             } else {
                 inventory.remains.append(&mut ranges);
@@ -131,7 +131,7 @@ impl Inventory {
         for keyspace in map.keyspaces.iter().filter(|one| Some(one.id) >= counter) {
             let ranges = map.ranges.iter().filter(|range| range.keyspace_id == keyspace.id);
             let ranges = ranges.map(|range| (RangeId(range.id), range.clone())).collect();
-            self.add(Listed::new(keyspace.clone(), ranges, Source::Map));
+            self.add(KeyspaceEntry::new(keyspace.clone(), ranges, KeyspaceSource::Map));
         }
         let after_map = map.keyspaces.iter().map(|keyspace| keyspace.id + 1).max().unwrap_or(0);
         let first = counter.unwrap_or(after_map);
@@ -150,27 +150,27 @@ impl Inventory {
     /// new keyspace, so the first one that is created fixes the IDs of the others.
     fn add_backed_up(&mut self, records: &Records, surveys: &Surveys) {
         let counter = records.cluster.as_ref().map(|cluster| cluster.value.next_keyspace_id);
-        // The lost nodes may have used IDs that no remaining node knows, so leave a gap of `MARGIN`
+        // The lost nodes may have used IDs that no remaining node knows, so leave a gap of `ID_GAP`
         // IDs. A second margin is reserved for the children of unknown splits.
-        let mut next_id = surveys.highest_ids().range_id + 2 * MARGIN;
+        let mut next_id = surveys.highest_ids().range_id + 2 * ID_GAP;
         for keyspace in surveys.later_keyspaces().filter(|one| Some(one.id) >= counter) {
             match self.kept.get_mut(&keyspace.id) {
-                Some(listed) if listed.source == Source::Replicas => {
+                Some(listed) if listed.source == KeyspaceSource::Replicas => {
                     let ranges = listed.keyspace.ranges;
                     listed.keyspace = v1::Keyspace { ranges, ..keyspace.clone() };
-                    listed.source = Source::Backup;
+                    listed.source = KeyspaceSource::Backup;
                 }
                 Some(_) => {}
                 None => {
                     let ranges = equal_ranges(keyspace.id, next_id, keyspace.ranges, 1);
                     next_id += u64::from(keyspace.ranges);
-                    self.add(Listed::new(keyspace.clone(), ranges, Source::Backup));
+                    self.add(KeyspaceEntry::new(keyspace.clone(), ranges, KeyspaceSource::Backup));
                 }
             }
         }
     }
 
-    fn add(&mut self, listed: Listed) {
+    fn add(&mut self, listed: KeyspaceEntry) {
         if !self.abandoned.contains_key(&listed.keyspace.id) {
             self.kept.entry(listed.keyspace.id).or_insert(listed);
         }
@@ -242,7 +242,9 @@ impl Inventory {
     }
 
     /// Returns each range to keep, with its keyspace and its remains.
-    pub(super) fn ranges(&self) -> impl Iterator<Item = (&Listed, &v1::Range, &RangeRemains)> {
+    pub(super) fn ranges(
+        &self,
+    ) -> impl Iterator<Item = (&KeyspaceEntry, &v1::Range, &RangeRemains)> {
         self.kept.values().flat_map(move |listed| {
             let ranges = listed.ranges.iter();
             ranges.filter_map(move |(id, range)| Some((listed, range, self.remains.get(id)?)))
@@ -250,16 +252,26 @@ impl Inventory {
     }
 }
 
-impl Listed {
+impl KeyspaceEntry {
     fn new(
         keyspace: v1::Keyspace,
         mut ranges: BTreeMap<RangeId, v1::Range>,
-        source: Source,
+        source: KeyspaceSource,
     ) -> Self {
         ranges.values_mut().for_each(|range| range.child = None);
-        let [rejoined, leftovers, splitting, doubtful] = <[BTreeSet<RangeId>; 4]>::default();
+        let [rejoined, leftovers, splitting, with_corrupt_child] =
+            <[BTreeSet<RangeId>; 4]>::default();
         let has_split = false;
-        Self { keyspace, ranges, source, has_split, rejoined, leftovers, splitting, doubtful }
+        Self {
+            keyspace,
+            ranges,
+            source,
+            has_split,
+            rejoined,
+            leftovers,
+            splitting,
+            with_corrupt_child,
+        }
     }
 
     /// Returns the refusal of a recovery because the spans contradict each other.
@@ -271,14 +283,14 @@ impl Listed {
     }
 
     /// Whether the keyspace is not needed: it was never in use, or it was dropped since.
-    fn is_dispensable(&self, surveys: &Surveys) -> bool {
+    fn is_unneeded(&self, surveys: &Surveys) -> bool {
         let Some(map) = surveys.best_map() else { return false };
         let mut in_use = map.keyspaces.iter().chain(surveys.later_keyspaces());
         if in_use.any(|keyspace| keyspace.id == self.keyspace.id) {
             return false;
         }
         match self.source {
-            Source::Record { revision, is_creating: false } => revision <= map.revision,
+            KeyspaceSource::Record { revision, is_creating: false } => revision <= map.revision,
             _ => {
                 let seen = surveys.seen_revisions();
                 self.ranges.keys().all(|id| seen.get(id).is_none_or(|revision| *revision == 0))
@@ -295,20 +307,21 @@ impl Listed {
     }
 }
 
-fn recorded(records: &Records, record: &Versioned<KeyspaceRecord>) -> Listed {
+fn recorded(records: &Records, record: &Versioned<KeyspaceRecord>) -> KeyspaceEntry {
     let mut keyspace = record.value.keyspace.clone().unwrap_or_default();
     keyspace.suspended = is_out_of_service(&record.value);
     let published = records.ranges.values().filter_map(|record| record.value.range.as_ref());
     let published = published.filter(|range| range.keyspace_id == keyspace.id);
     let ranges = record.value.planned.iter().chain(published);
-    let source = Source::Record { revision: record.revision, is_creating: record.value.creating };
+    let source =
+        KeyspaceSource::Record { revision: record.revision, is_creating: record.value.creating };
     let ranges = ranges.map(|range| (RangeId(range.id), range.clone())).collect();
-    Listed::new(keyspace, ranges, source)
+    KeyspaceEntry::new(keyspace, ranges, source)
 }
 
 /// Returns the keyspace of one replica. It was created with equal spans and consecutive range IDs,
 /// so one range implies the others, unless it has split.
-fn described(descriptor: &ReplicaDescriptor, own: &v1::Range) -> Listed {
+fn described(descriptor: &ReplicaDescriptor, own: &v1::Range) -> KeyspaceEntry {
     let width = own.end.wrapping_sub(own.start);
     let count = u64::MAX.checked_div(width).map_or(1, |count| count.saturating_add(1));
     let count = u32::try_from(count).unwrap_or(0);
@@ -330,7 +343,7 @@ fn described(descriptor: &ReplicaDescriptor, own: &v1::Range) -> Listed {
         kind: kind.into(),
         ..defaults
     };
-    Listed::new(keyspace, ranges.unwrap_or_default(), Source::Replicas)
+    KeyspaceEntry::new(keyspace, ranges.unwrap_or_default(), KeyspaceSource::Replicas)
 }
 
 /// Returns `count` ranges that divide the ring equally, with the IDs from `first` on.

@@ -1,4 +1,4 @@
-//! *Mending*, the last step of a disaster recovery: makes the cluster's metadata agree with the
+//! The last step of a disaster recovery: repairs the cluster's metadata, so that it agrees with the
 //! remaining nodes and their replicas.
 //!
 //! By now, each range (shard) that lost its majority has been rebuilt. If that was done from a
@@ -6,9 +6,9 @@
 //! (`Records` is a copy of it), so the metadata itself may be outdated.
 //!
 //! For example, nodes 1 and 2 are lost, and range 0 was forced on node 3, which had not yet
-//! received the record of the new node 4. Mending marks nodes 1 and 2 as removed, and adds node 4.
-//! It learns the actual state from *surveys*, the nodes' reports on their replicas. The *remains*
-//! of a range are its replicas in all surveys.
+//! received the record of the new node 4. The repair adds node 4, and marks nodes 1 and 2 as
+//! removed. It learns the actual state from *surveys*, the nodes' reports on their replicas. The
+//! *remains* of a range are its replicas in all surveys.
 //!
 //! The writes do not fit one transaction. The node that runs the recovery commits a prefix of them,
 //! and computes them again from a new read of range 0 and new surveys, until none is left. They
@@ -48,7 +48,7 @@ use holdfast_wire::v1;
 use prost::Message;
 
 use super::backups;
-use super::inventory::{Inventory, Listed, Source};
+use super::inventory::{Inventory, KeyspaceEntry, KeyspaceSource};
 use super::plan::unfilled;
 use super::surveys::Surveys;
 use crate::keyspaces::cancel_replacement;
@@ -66,11 +66,11 @@ const RECOVERED_REVISIONS_MAX: usize = 16;
 pub(super) const OPERATIONS_MAX: usize = TRANSACTION_OPERATIONS_MAX - 2;
 /// The gap that is left in IDs, and in the revision of the users, after range 0 was forced. The
 /// lost nodes may have used values that only clients and backups know.
-pub(super) const MARGIN: u64 = 1_000;
+pub(super) const ID_GAP: u64 = 1_000;
 
 /// A change of one record.
 #[derive(Debug)]
-struct Write {
+struct RecordWrite {
     key: Bytes,
     /// `None` deletes it.
     value: Option<Vec<u8>>,
@@ -80,21 +80,21 @@ struct Write {
 }
 
 /// The writes that are left.
-pub(super) struct Mending<'a> {
+pub(super) struct MetadataRepair<'a> {
     records: &'a Records,
     surveys: &'a Surveys,
     /// The nodes that this recovery or an earlier one has lost.
     gone: BTreeSet<NodeId>,
     /// The replicas and the planned move that range 0 records for each range.
     by_range: BTreeMap<RangeId, RangeRecords>,
-    writes: Vec<Write>,
+    writes: Vec<RecordWrite>,
     /// The writes that finish or undo splits. They follow the others.
-    span_writes: Vec<Write>,
+    span_writes: Vec<RecordWrite>,
     /// The consequences of the writes that the operator should know.
     pub(super) warnings: Vec<String>,
 }
 
-impl<'a> Mending<'a> {
+impl<'a> MetadataRepair<'a> {
     /// Computes the writes. `records` was read before `surveys`, and no range needs recovery any
     /// more.
     pub(super) fn new(records: &'a Records, surveys: &'a Surveys, inventory: &Inventory) -> Self {
@@ -139,7 +139,7 @@ impl<'a> Mending<'a> {
         let mut transaction = Transaction::new(self.records);
         let mut keys = BTreeSet::new();
         let writes = if self.writes.is_empty() { &self.span_writes } else { &self.writes };
-        for Write { key, value, unchanged } in writes {
+        for RecordWrite { key, value, unchanged } in writes {
             let operations = transaction.compares.len() + transaction.steps.len();
             if operations + 2 > OPERATIONS_MAX || !keys.insert(key) {
                 break;
@@ -154,11 +154,11 @@ impl<'a> Mending<'a> {
     }
 
     fn put(&mut self, key: Bytes, unchanged: Option<u64>, record: &impl Message) {
-        self.writes.push(Write { key, value: Some(record.encode_to_vec()), unchanged });
+        self.writes.push(RecordWrite { key, value: Some(record.encode_to_vec()), unchanged });
     }
 
     fn delete(&mut self, key: Bytes) {
-        self.writes.push(Write { key, value: None, unchanged: None });
+        self.writes.push(RecordWrite { key, value: None, unchanged: None });
     }
 
     /// Counts this recovery, unless range 0 has done so already.
@@ -219,10 +219,10 @@ impl<'a> Mending<'a> {
 
     /// Drops a keyspace. Its ranges need not be closed first: every node gets the new map before it
     /// is released, and the lost ones are refused.
-    fn abandon(&mut self, listed: &Listed, remains: &BTreeMap<RangeId, RangeRemains>) {
+    fn abandon(&mut self, listed: &KeyspaceEntry, remains: &BTreeMap<RangeId, RangeRemains>) {
         let name = &listed.keyspace.name;
         let known = self.records.keyspaces.get(name);
-        let known = known.filter(|_| matches!(listed.source, Source::Record { .. }));
+        let known = known.filter(|_| matches!(listed.source, KeyspaceSource::Record { .. }));
         if let Some(known) = known.filter(|known| !known.value.dropping) {
             if known.value.creating {
                 let text = "was still being created, and has been dropped; create it again";
@@ -232,11 +232,11 @@ impl<'a> Mending<'a> {
             return self.put(layout::keyspace_key(name), Some(known.revision), &dropping);
         }
         for id in &listed.leftovers {
-            self.condemn(*id, remains);
+            self.mark_removed(*id, remains);
         }
         for id in listed.leftovers.iter().chain(listed.ranges.keys()).copied() {
             if listed.ranges.contains_key(&id) {
-                self.condemn(id, remains);
+                self.mark_removed(id, remains);
             }
             if self.records.splits.contains_key(&id) {
                 self.delete(layout::split_key(id));
@@ -247,12 +247,12 @@ impl<'a> Mending<'a> {
         }
         if let Some(known) = known {
             let key = layout::keyspace_key(name);
-            self.writes.push(Write { key, value: None, unchanged: Some(known.revision) });
+            self.writes.push(RecordWrite { key, value: None, unchanged: Some(known.revision) });
         }
     }
 
     /// Marks all replicas of a range as removed.
-    fn condemn(&mut self, id: RangeId, remains: &BTreeMap<RangeId, RangeRemains>) {
+    fn mark_removed(&mut self, id: RangeId, remains: &BTreeMap<RangeId, RangeRemains>) {
         let old = self.by_range.remove(&id).unwrap_or_default();
         let found = remains.get(&id).into_iter().flat_map(|range| &range.replicas);
         let hosts = old.replicas.iter().map(|(replica, record)| (*replica, record.node));
@@ -267,10 +267,10 @@ impl<'a> Mending<'a> {
     }
 
     /// Removes the leftovers of a keyspace, and the splits that are finished or void.
-    fn splits(&mut self, listed: &Listed, remains: &BTreeMap<RangeId, RangeRemains>) {
-        let deletion = |key| Write { key, value: None, unchanged: None };
+    fn splits(&mut self, listed: &KeyspaceEntry, remains: &BTreeMap<RangeId, RangeRemains>) {
+        let deletion = |key| RecordWrite { key, value: None, unchanged: None };
         for id in &listed.leftovers {
-            self.condemn(*id, remains);
+            self.mark_removed(*id, remains);
             if self.records.ranges.contains_key(id) {
                 self.span_writes.push(deletion(layout::range_key(*id)));
             }
@@ -293,7 +293,7 @@ impl<'a> Mending<'a> {
         }
     }
 
-    fn range(&mut self, listed: &Listed, range: &v1::Range, remains: &RangeRemains) {
+    fn range(&mut self, listed: &KeyspaceEntry, range: &v1::Range, remains: &RangeRemains) {
         let id = RangeId(range.id);
         let old = self.by_range.remove(&id).unwrap_or_default();
         let new = mended_records(id, remains, &old, &self.gone, self.surveys.is_rolled_back());
@@ -320,8 +320,11 @@ impl<'a> Mending<'a> {
             return;
         }
         let value = Some(RangeRecord { range: next }.encode_to_vec());
-        let write = Write { key: layout::range_key(id), value, unchanged: None };
-        match is_reshaped && listed.has_split && matches!(listed.source, Source::Record { .. }) {
+        let write = RecordWrite { key: layout::range_key(id), value, unchanged: None };
+        match is_reshaped
+            && listed.has_split
+            && matches!(listed.source, KeyspaceSource::Record { .. })
+        {
             true => self.span_writes.push(write),
             false => self.writes.push(write),
         }
@@ -348,13 +351,14 @@ impl<'a> Mending<'a> {
         }
     }
 
-    fn keyspace(&mut self, listed: &Listed, inventory: &Inventory) {
+    fn keyspace(&mut self, listed: &KeyspaceEntry, inventory: &Inventory) {
         let name = &listed.keyspace.name;
         let known = self.records.keyspaces.get(name);
-        let Some(known) = known.filter(|_| matches!(listed.source, Source::Record { .. })) else {
+        let Some(known) = known.filter(|_| matches!(listed.source, KeyspaceSource::Record { .. }))
+        else {
             return self.restore_keyspace(listed, inventory);
         };
-        // Founders that can no longer be members must not be created.
+        // First leaders that can no longer be members must not be created.
         let may_join = |range: &&v1::Range| {
             inventory.remains.get(&RangeId(range.id)).is_some_and(|range| !range.is_held)
         };
@@ -371,7 +375,7 @@ impl<'a> Mending<'a> {
     }
 
     /// Writes the record of a keyspace that range 0 has forgotten.
-    fn restore_keyspace(&mut self, listed: &Listed, inventory: &Inventory) {
+    fn restore_keyspace(&mut self, listed: &KeyspaceEntry, inventory: &Inventory) {
         let mut keyspace = listed.keyspace.clone();
         let old_name = &listed.keyspace.name;
         let is_free = |name: &String| {
@@ -395,7 +399,7 @@ impl<'a> Mending<'a> {
                  keyspace replace {old_name} --with {name}` swaps them"
             ));
         }
-        if listed.source == Source::Replicas {
+        if listed.source == KeyspaceSource::Replicas {
             self.warnings.push(format!(
                 "the settings of keyspace {name:?} were lost; check them with `holdfast keyspace \
                  show {name}`"
@@ -466,8 +470,8 @@ pub(super) fn cancellation<'a>(
     inventory: &'a Inventory,
     lost: &[RangeId],
 ) -> Option<(&'a str, Transaction)> {
-    let is_affected = |listed: &&Listed| {
-        matches!(listed.source, Source::Record { .. })
+    let is_affected = |listed: &&KeyspaceEntry| {
+        matches!(listed.source, KeyspaceSource::Record { .. })
             && listed.ranges.keys().any(|id| lost.contains(id))
     };
     let mut names = inventory.kept.values().filter(is_affected).map(|one| &*one.keyspace.name);
@@ -477,9 +481,9 @@ pub(super) fn cancellation<'a>(
 /// Returns the counters of `known`, above every ID that a node has stored.
 pub(super) fn raised(known: &Cluster, surveys: &Surveys) -> Cluster {
     let highest = surveys.highest_ids();
-    let margin = if surveys.is_rolled_back() { MARGIN } else { 0 };
+    let margin = if surveys.is_rolled_back() { ID_GAP } else { 0 };
     Cluster {
-        // A node that no remaining one has met is refused by the ID of its data directory.
+        // A node that no remaining one has contacted is refused by the ID of its data directory.
         next_node_id: next_unused(known.next_node_id, highest.node_id),
         next_keyspace_id: next_unused(known.next_keyspace_id, highest.keyspace_id + margin),
         next_range_id: next_unused(known.next_range_id, highest.range_id + margin),
@@ -500,7 +504,7 @@ pub(super) fn last_transaction(records: &Records, surveys: &Surveys, key: Bytes)
     }
     let mut auth = records.users();
     // Nodes ignore users with a lower revision than they know.
-    auth.revision = auth.revision.max(seen) + MARGIN;
+    auth.revision = auth.revision.max(seen) + ID_GAP;
     if let Some(saved) = saved {
         saved.replace(&mut auth, records.has_owners());
     }
@@ -512,7 +516,7 @@ pub(super) fn last_transaction(records: &Records, surveys: &Surveys, key: Bytes)
     transaction
 }
 
-/// Returns the losses that mending cannot undo, and that the plan does not show.
+/// Returns the losses that the repair cannot undo, and that the plan does not show.
 pub(super) fn remaining_problems(
     records: &Records,
     surveys: &Surveys,

@@ -12,7 +12,8 @@
 //!   to make the survivor its only member.
 //! * The *fence* is the record by which a node rejects the lost nodes and earlier attempts. A
 //!   fenced node *holds* the ranges to recover: they exchange no Raft messages.
-//! * To *mend* range 0 is to make its records agree with the remaining nodes and replicas.
+//! * To *repair* range 0 is to make its records agree with the remaining nodes and replicas
+//!   (`mend.rs`).
 //!
 //! # Example
 //!
@@ -23,7 +24,7 @@
 //!    it.
 //! 2. Both nodes store the fence, and hold range 7.
 //! 3. Node 1 forces the range, and node 2 discards its replica.
-//! 4. The coordinator mends range 0, and releases the fences. Ordinary moves then add replicas.
+//! 4. The coordinator repairs range 0, and releases the fences. Ordinary moves then add replicas.
 //!
 //! `docs/internals/recovery.md` has the complete protocol.
 
@@ -38,5 +39,5 @@ mod surveys;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use coordinator::Coordinator;
-pub use participant::Participant;
+pub(crate) use coordinator::RecoveryCoordinator;
+pub use participant::RecoveryParticipant;

@@ -47,7 +47,7 @@ use crate::versions::RECOVERY;
 const RANGES_AT_ONCE: usize = 64;
 
 /// Executes the steps of a recovery on this node, and sends them to others.
-pub struct Participant {
+pub struct RecoveryParticipant {
     context: Arc<Context>,
     /// The highest revision of each range that this node has returned to its clients.
     shown: OnceLock<ShownRevisions>,
@@ -55,7 +55,7 @@ pub struct Participant {
     step_lock: tokio::sync::Mutex<()>,
 }
 
-impl Participant {
+impl RecoveryParticipant {
     pub(crate) fn new(context: &Arc<Context>) -> Self {
         Self {
             context: context.clone(),
@@ -75,7 +75,7 @@ impl Participant {
     ///
     /// # Errors
     /// A text for operators. The step may have been executed, completely or in part.
-    pub async fn ask(
+    pub async fn send_step(
         self: &Arc<Self>,
         node: NodeId,
         address: &str,
@@ -148,7 +148,7 @@ impl Participant {
         let shown = self.shown.get().map(ShownRevisions::all).unwrap_or_default().into_iter();
         let shown = shown.map(|(range, at)| ShownRevision { range_id: range.0, revision: at.0 });
         // The time for which each lost node has been unreachable.
-        let silence = |node: &u64| NodeSilence {
+        let downtime = |node: &u64| NodeSilence {
             node_id: *node,
             connected: self.context.transport.is_connected(NodeId(*node)),
             silent_ms: millis(self.context.transport.unheard_for(NodeId(*node))),
@@ -164,7 +164,7 @@ impl Participant {
             shown: shown.collect(),
             map: Some(v1::MapResponse::from(&*self.context.map.load())),
             highest: None,
-            silences: lost.iter().map(silence).collect(),
+            silences: lost.iter().map(downtime).collect(),
             fence: record.fence.clone(),
             attempt: record.attempt,
             refused_node_ids: record.refused_node_ids.clone(),
@@ -190,7 +190,7 @@ impl Participant {
         }
         self.store(next).await?;
         // The transport leaves out the nodes that are refused now.
-        self.context.follower.connect();
+        self.context.metadata_watcher.connect();
         self.context.recovering.hold().await
     }
 

@@ -51,8 +51,9 @@ pub(super) fn plan(
             }
             Fate::Force { survivor, is_lossless } => {
                 // Writes may be lost if the recovery undoes a split of the range (`rejoined`), or
-                // may have to drop one whose new range is corrupt (`doubtful`).
-                let is_in_doubt = listed.rejoined.contains(&id) || listed.doubtful.contains(&id);
+                // may have to drop one whose new range is corrupt.
+                let is_in_doubt =
+                    listed.rejoined.contains(&id) || listed.with_corrupt_child.contains(&id);
                 (RecoveryAction::Force, Some(survivor), is_lossless && !is_in_doubt)
             }
             Fate::Forced(survivor) => (RecoveryAction::Finish, Some(survivor), false),
@@ -80,11 +81,11 @@ pub(super) fn plan(
     }
     ranges.sort_by_key(|range| range.range_id);
     // The time since any node last heard from a lost one.
-    let silence = surveys.shortest_silence().map(|(silence, ..)| silence).unwrap_or_default();
+    let downtime = surveys.shortest_downtime().map(|(downtime, ..)| downtime).unwrap_or_default();
     v1::RecoveryPlan {
         cluster_id: surveys.best_map().map(|map| map.cluster_id.clone()).unwrap_or_default(),
         lost_node_ids: surveys.lost.iter().map(|node| node.0).collect(),
-        silent_ms: millis(silence),
+        silent_ms: millis(downtime),
         range_count: u32::try_from(inventory.remains.len()).unwrap_or(u32::MAX),
         ranges,
         backups: Some(surveys.backups.clone()),

@@ -27,8 +27,8 @@
 //! * it has an empty child, and the node that now coordinates the recovery has not forced it.
 //!
 //! The inputs are `Records` (a copy of range 0), `Surveys` (each node's report of its replicas) and
-//! `Remains` (each range's replicas on the remaining nodes). The output is `Listed`, a keyspace
-//! with its ranges. A `Holding` says how much of a range's data remains.
+//! `Remains` (each range's replicas on the remaining nodes). The output is `KeyspaceEntry`, a
+//! keyspace with its ranges. A `Holding` says how much of a range's data remains.
 //!
 //! Invariants:
 //! * A split has happened if and only if a record, a map or the data of a replica shows it.
@@ -44,8 +44,8 @@ use holdfast_placement::recovery::{
 use holdfast_wire::peer::v1::ReplicaSurvey;
 use holdfast_wire::v1;
 
-use super::inventory::{Listed, Source};
-use super::mend::MARGIN;
+use super::inventory::{KeyspaceEntry, KeyspaceSource};
+use super::mend::ID_GAP;
 use super::surveys::{SYSTEM_RANGE, Surveys};
 use crate::system_range::layout::Records;
 
@@ -53,7 +53,7 @@ use crate::system_range::layout::Records;
 type Remains = BTreeMap<RangeId, RangeRemains>;
 
 /// All that the remaining nodes know about the spans of ranges.
-pub(super) struct Evidence<'a> {
+pub(super) struct SplitEvidence<'a> {
     surveys: &'a Surveys,
     /// By keyspace.
     ranges: BTreeMap<u64, BTreeMap<RangeId, KnownRange>>,
@@ -65,7 +65,7 @@ pub(super) struct Evidence<'a> {
     next_id: u64,
 }
 
-impl<'a> Evidence<'a> {
+impl<'a> SplitEvidence<'a> {
     pub(super) fn of(records: &Records, surveys: &'a Surveys, remains: &Remains) -> Self {
         let mut evidence = Self {
             surveys,
@@ -73,8 +73,8 @@ impl<'a> Evidence<'a> {
             parents: BTreeMap::new(),
             published: BTreeSet::new(),
             is_system_range_rebuilt: is_rebuilt(remains, SYSTEM_RANGE),
-            // `MARGIN` skips the IDs that the lost nodes may have used.
-            next_id: surveys.highest_ids().range_id + MARGIN + 1,
+            // `ID_GAP` skips the IDs that the lost nodes may have used.
+            next_id: surveys.highest_ids().range_id + ID_GAP + 1,
         };
         let recorded = records.ranges.values().filter_map(|record| record.value.range.as_ref());
         for range in recorded.chain(surveys.best_map().into_iter().flat_map(|map| &map.ranges)) {
@@ -115,14 +115,14 @@ impl<'a> Evidence<'a> {
     }
 
     /// Adds the children of a dropped keyspace to its leftovers.
-    pub(super) fn add_leftovers(&self, listed: &mut Listed) {
+    pub(super) fn add_leftovers(&self, listed: &mut KeyspaceEntry) {
         let known = self.ranges.get(&listed.keyspace.id).into_iter().flat_map(BTreeMap::keys);
         listed.leftovers.extend(known.filter(|id| !listed.ranges.contains_key(id)));
     }
 
     /// Gives a keyspace the ranges that it has after the recovery, and holds those of them that
     /// must not continue a split. Returns false if the evidence contradicts itself.
-    pub(super) fn settle(&mut self, listed: &mut Listed, remains: &mut Remains) -> bool {
+    pub(super) fn settle(&mut self, listed: &mut KeyspaceEntry, remains: &mut Remains) -> bool {
         let keyspace_id = listed.keyspace.id;
         listed.ranges.values().for_each(|range| self.note(range, false));
         let known = self.ranges.remove(&keyspace_id).unwrap_or_default();
@@ -160,12 +160,13 @@ impl<'a> Evidence<'a> {
         // The parents whose logs may still hold a `Split` that would seed an empty child.
         listed.splitting = parents.copied().collect();
         let absorbed = known.keys().filter(|child| !listed.ranges.contains_key(child));
-        let doubtful = absorbed.filter_map(|child| self.parent_of_corrupt(*child, remains));
+        let with_corrupt_child =
+            absorbed.filter_map(|child| self.parent_of_corrupt(*child, remains));
         // The parents that may have to drop a `Split`, because its child is corrupt.
-        listed.doubtful = doubtful.collect();
+        listed.with_corrupt_child = with_corrupt_child.collect();
         listed.has_split = true;
         listed.keyspace.ranges = u32::try_from(listed.ranges.len()).unwrap_or(u32::MAX);
-        if listed.source == Source::Replicas {
+        if listed.source == KeyspaceSource::Replicas {
             listed.keyspace.set_kind(v1::KeyspaceKind::Native);
             listed.keyspace.set_splits(v1::Splits::Manual);
         }

@@ -120,11 +120,11 @@ impl Surveys {
         let recorded = mapped().map(|node| node.id).chain(records.nodes.keys().copied());
         let highest = recorded.max().unwrap_or(0);
         // These have joined since any map was made. A survey's `known` are the peers that its node
-        // has met or heard of.
-        let met = self.nodes.values().flat_map(|survey| &survey.known);
-        let met = met.filter(|node| node.node_id > highest);
+        // has contacted or learned of.
+        let contacted = self.nodes.values().flat_map(|survey| &survey.known);
+        let contacted = contacted.filter(|node| node.node_id > highest);
         let mut members: BTreeMap<_, _> =
-            met.map(|node| (NodeId(node.node_id), node.peer_address.clone())).collect();
+            contacted.map(|node| (NodeId(node.node_id), node.peer_address.clone())).collect();
         let described = self.notes.nodes.iter().chain(mapped());
         members.extend(described.map(|node| (NodeId(node.id), node.peer_address.clone())));
         let gone = self.gone();
@@ -147,17 +147,17 @@ impl Surveys {
 
     /// Returns the shortest time for which any node has not heard from a lost one, with the lost
     /// node and the one that heard it. Nodes that are already refused or removed do not count.
-    pub(super) fn shortest_silence(&self) -> Option<(Duration, NodeId, NodeId)> {
+    pub(super) fn shortest_downtime(&self) -> Option<(Duration, NodeId, NodeId)> {
         let refused = self.refused();
         let mapped = self.best_map().into_iter().flat_map(|map| &map.nodes);
         let mapped: BTreeSet<u64> = mapped.map(|node| node.id).collect();
         let mut silences = Vec::new();
         for (peer, survey) in &self.nodes {
-            for silence in &survey.silences {
-                let lost = NodeId(silence.node_id);
-                let is_member = mapped.contains(&lost.0) || silence.connected;
+            for downtime in &survey.silences {
+                let lost = NodeId(downtime.node_id);
+                let is_member = mapped.contains(&lost.0) || downtime.connected;
                 if is_member && !refused.contains(&lost) {
-                    let silent_ms = if silence.connected { 0 } else { silence.silent_ms };
+                    let silent_ms = if downtime.connected { 0 } else { downtime.silent_ms };
                     silences.push((Duration::from_millis(silent_ms), lost, *peer));
                 }
             }
@@ -169,13 +169,13 @@ impl Surveys {
     ///
     /// # Errors
     /// The reason to refuse it, with the remedy.
-    pub(super) fn check(&self, silence_min: Duration) -> Result<(), String> {
+    pub(super) fn check(&self, downtime_min: Duration) -> Result<(), String> {
         if let Some(NodeId(unknown)) = self.unknown_lost_node() {
             return Err(format!("the cluster has no node {unknown}; see `holdfast cluster nodes`"));
         }
-        let too_short = self.shortest_silence().filter(|(silence, ..)| *silence < silence_min);
-        if let Some((silence, NodeId(lost), NodeId(peer))) = too_short {
-            if silence.is_zero() {
+        let too_short = self.shortest_downtime().filter(|(downtime, ..)| *downtime < downtime_min);
+        if let Some((downtime, NodeId(lost), NodeId(peer))) = too_short {
+            if downtime.is_zero() {
                 return Err(format!(
                     "node {lost} is not lost: node {peer} is connected to it; make it reachable \
                      for all nodes and leave it out of --lost, or stop it permanently"
@@ -184,9 +184,9 @@ impl Surveys {
             return Err(format!(
                 "node {peer} heard from node {lost} only {} s ago, but {} s are required; try \
                  again in {} s",
-                silence.as_secs(),
-                silence_min.as_secs_f64().ceil(),
-                silence_min.saturating_sub(silence).as_secs() + 1,
+                downtime.as_secs(),
+                downtime_min.as_secs_f64().ceil(),
+                downtime_min.saturating_sub(downtime).as_secs() + 1,
             ));
         }
         self.check_versions()
@@ -244,13 +244,13 @@ impl Surveys {
                 range.replicas.push(remnant(NodeId(node.node_id), replica, is_removed));
             }
         }
-        let doubtful: BTreeSet<_> = self.notes.doubtful_range_ids.iter().collect();
+        let forced_elsewhere: BTreeSet<_> = self.notes.doubtful_range_ids.iter().collect();
         for fence in self.fences() {
             let has_lost_more = fence.lost_node_ids.len() < self.lost.len();
             for id in &fence.held_range_ids {
                 let range = ranges.entry(RangeId(*id)).or_default();
                 range.is_held = true;
-                range.was_forced_elsewhere |= has_lost_more || doubtful.contains(id);
+                range.was_forced_elsewhere |= has_lost_more || forced_elsewhere.contains(id);
             }
         }
         ranges
@@ -267,11 +267,12 @@ impl Surveys {
 
     /// Returns the notes for the next fence.
     pub(super) fn next_notes(&self) -> RecoveryNotes {
-        let doubtful = self.remains().into_iter().filter(|(_, range)| range.was_forced_elsewhere);
+        let forced_elsewhere =
+            self.remains().into_iter().filter(|(_, range)| range.was_forced_elsewhere);
         RecoveryNotes {
             map: self.best_map().cloned(),
             nodes: self.nodes.values().filter_map(|node| node.node.clone()).collect(),
-            doubtful_range_ids: doubtful.map(|(id, _)| id.0).collect(),
+            doubtful_range_ids: forced_elsewhere.map(|(id, _)| id.0).collect(),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Builds the [`ClusterView`] on which the planners of moves and splits decide, from one copy of
 //! the system range (range 0) and the reports of the nodes.
 //!
-//! A node's *silence* is the time for which this node has been unable to reach it. `Records` is
+//! A node's *downtime* is the time for which this node has been unable to reach it. `Records` is
 //! that copy of range 0, which stores the cluster's metadata. A *report* lists a node's disk space,
 //! connections and the ranges (shards) that it leads. A node is *stalled* while its write-ahead log
 //! is full. A range is `unfounded` until it has had its first leader.
@@ -20,7 +20,7 @@ use crate::system_range::layout::{Records, has_published_leader};
 
 /// The free disk space, in bytes, that is assumed for a node that has not reported any. It is
 /// practically unlimited. The leader of a range asks the node again before it sends a snapshot.
-pub(crate) const ROOM_UNKNOWN: u64 = u64::MAX / 2;
+pub(crate) const FREE_BYTES_UNKNOWN: u64 = u64::MAX / 2;
 
 /// The reports and the reachability of all nodes, as this node knows them.
 #[derive(Clone, Debug)]
@@ -28,7 +28,7 @@ pub(crate) struct NodeReports {
     /// The latest report of each node, this one included. Those of unreachable nodes are old.
     pub(crate) reports: BTreeMap<NodeId, NodeReport>,
     /// The nodes that are unreachable, and for how long.
-    pub(crate) silences: BTreeMap<NodeId, Duration>,
+    pub(crate) downtimes: BTreeMap<NodeId, Duration>,
     /// The unreachable nodes at whose address a new node responds.
     pub(crate) superseded: BTreeSet<NodeId>,
     /// The time, since the Unix epoch.
@@ -41,7 +41,7 @@ impl Default for NodeReports {
     fn default() -> Self {
         Self {
             reports: BTreeMap::new(),
-            silences: BTreeMap::new(),
+            downtimes: BTreeMap::new(),
             superseded: BTreeSet::new(),
             now: Duration::ZERO,
             dead_after: DEAD_AFTER_DEFAULT,
@@ -71,7 +71,7 @@ impl NodeReports {
 
     /// Whether any reachable node is still connected to `node`.
     pub(super) fn is_heard_by_others(&self, node: NodeId) -> bool {
-        let reachable = self.reports.iter().filter(|(id, _)| !self.silences.contains_key(*id));
+        let reachable = self.reports.iter().filter(|(id, _)| !self.downtimes.contains_key(*id));
         let mut others = reachable.filter(|(id, _)| **id != node);
         others.any(|(_, report)| report.connected_node_ids.contains(&node.0))
     }
@@ -102,7 +102,7 @@ impl NodeReports {
         let described = record.node.clone().unwrap_or_default();
         let report = self.reports.get(&id);
         let maintained_until = Duration::from_millis(record.maintained_until_ms);
-        let silence = self.silences.get(&id).copied().unwrap_or_default();
+        let downtime = self.downtimes.get(&id).copied().unwrap_or_default();
         // There is no point in waiting for a node at whose address a new one responds.
         let skipped = if self.superseded.contains(&id) { self.dead_after } else { Duration::ZERO };
         Node {
@@ -113,10 +113,10 @@ impl NodeReports {
             weight_changed_at: (record.weight_changed_at_ms != 0)
                 .then(|| Duration::from_millis(record.weight_changed_at_ms)),
             maintained_until: (!maintained_until.is_zero()).then_some(maintained_until),
-            silent_for: silence.max(skipped),
+            silent_for: downtime.max(skipped),
             is_heard_by_others: self.is_heard_by_others(id),
             stalled_for: Duration::from_millis(report.map_or(0, |report| report.stalled_ms)),
-            room_bytes: report.map_or(ROOM_UNKNOWN, |report| report.room_bytes),
+            room_bytes: report.map_or(FREE_BYTES_UNKNOWN, |report| report.room_bytes),
             predecessor,
         }
     }
@@ -124,9 +124,9 @@ impl NodeReports {
 
 /// The last known size of each range: one that has no leader now is as large as before.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Sizes(BTreeMap<RangeId, u64>);
+pub(crate) struct RangeSizes(BTreeMap<RangeId, u64>);
 
-impl Sizes {
+impl RangeSizes {
     /// Adds the sizes that `view` lacks, and keeps those that it has.
     pub(crate) fn complete(&mut self, view: &mut ClusterView) {
         for (id, range) in &mut view.ranges {
@@ -137,23 +137,23 @@ impl Sizes {
     }
 }
 
-/// Returns the view of `records` and of the nodes' reports (`heard`); `None` before the cluster is
-/// bootstrapped. A decision on it is written only if the record `sys/cluster`, which every decision
-/// rewrites, is still as in `records`.
-pub(crate) fn cluster_view(records: &Records, heard: &NodeReports) -> Option<ClusterView> {
+/// Returns the view of `records` and of the nodes' reports (`node_reports`); `None` before the
+/// cluster is bootstrapped. A decision on it is written only if the record `sys/cluster`, which
+/// every decision rewrites, is still as in `records`.
+pub(crate) fn cluster_view(records: &Records, node_reports: &NodeReports) -> Option<ClusterView> {
     let cluster = &records.cluster.as_ref()?.value;
     let predecessors = predecessors(records);
     let nodes = records.nodes.iter().map(|(id, record)| {
         let id = NodeId(*id);
-        (id, heard.node(id, &record.value, predecessors.get(&id).copied()))
+        (id, node_reports.node(id, &record.value, predecessors.get(&id).copied()))
     });
     Some(ClusterView {
         nodes: nodes.collect(),
-        ranges: ranges(records, heard),
+        ranges: ranges(records, node_reports),
         unfounded: unfounded(records),
         next_replica: ReplicaId(cluster.next_replica_id),
-        dead_after: heard.dead_after,
-        now: heard.now,
+        dead_after: node_reports.dead_after,
+        now: node_reports.now,
     })
 }
 
@@ -179,17 +179,17 @@ fn keyspaces(records: &Records) -> BTreeMap<u64, (u32, bool)> {
 }
 
 /// Returns the ranges that have been published by a leader and are not being dropped.
-fn ranges(records: &Records, heard: &NodeReports) -> BTreeMap<RangeId, Range> {
+fn ranges(records: &Records, node_reports: &NodeReports) -> BTreeMap<RangeId, Range> {
     let keyspaces = keyspaces(records);
     let mut by_range = records.by_range();
-    let leaders = heard.leaders();
+    let leaders = node_reports.leaders();
     let reported = |ids: fn(&NodeReport) -> &Vec<u64>| -> BTreeSet<ReplicaId> {
-        heard.reports.values().flat_map(ids).copied().map(ReplicaId).collect()
+        node_reports.reports.values().flat_map(ids).copied().map(ReplicaId).collect()
     };
     let retired = reported(|report| &report.damaged_replica_ids);
     let unreadable = reported(|report| &report.unreadable_replica_ids);
     let foreign = reported(|report| &report.foreign_replica_ids);
-    let rewrites = heard.rewrites();
+    let rewrites = node_reports.rewrites();
     let traffic = records.traffic();
     let is_pinned = |id: &ReplicaId| records.replicas.get(id).is_some_and(|r| r.value.is_pinned);
     let mut ranges = BTreeMap::new();
@@ -199,42 +199,42 @@ fn ranges(records: &Records, heard: &NodeReports) -> BTreeMap<RangeId, Range> {
         let Some(published) = published else { continue };
         let Some((wanted, is_spread)) = keyspaces.get(&published.keyspace_id) else { continue };
         let copy = convert::membership(published);
+        let members = &copy.members;
         let leading = leaders.get(id);
         let caught_up = leading
             .map(|(_, leading)| leading.caught_up_replica_ids.as_slice())
             .unwrap_or_default();
         let of_range = by_range.remove(id).unwrap_or_default();
         // Newcomers have a record before they are members.
-        let known = copy.members.keys().chain(of_range.replicas.keys()).copied();
+        let known = members.keys().chain(of_range.replicas.keys()).copied();
         // A replica that differs or has a bad sector still votes, and is needed while another
         // member is unreachable or retired. For the same reason, only one of them is replaced at a
         // time.
-        let are_fit = copy
-            .members
+        let are_fit = members
             .iter()
-            .all(|(id, node)| !heard.silences.contains_key(node) && !retired.contains(id));
+            .all(|(id, node)| !node_reports.downtimes.contains_key(node) && !retired.contains(id));
         let has_spare = copy.voters.iter().any(|voters| voters.len() > 2);
-        let with_bad_sector = copy.members.keys().find(|id| has_spare && unreadable.contains(id));
+        let with_bad_sector = members.keys().find(|id| has_spare && unreadable.contains(id));
         let unfit = records.distrusted(*id).filter(|id| known.clone().any(|known| known == *id));
         let unfit = unfit.or(with_bad_sector.copied()).filter(|_| are_fit);
         let (wrong, is_doubtful) = differing(records, *id, &copy);
         let range = Range {
             keyspace: is_spread.then_some(KeyspaceId(published.keyspace_id)),
             rate: traffic.rates.get(id).copied().unwrap_or_default(),
-            is_pinned: copy.members.keys().any(is_pinned),
+            is_pinned: members.keys().any(is_pinned),
             replicas_wanted: *wanted as usize,
             leader: leading
                 .map(|(node, _)| *node)
-                .filter(|node| !heard.silences.contains_key(node)),
+                .filter(|node| !node_reports.downtimes.contains_key(node)),
             bytes: leading.map(|(_, leading)| leading.bytes),
             retired: known.filter(|id| retired.contains(id) || unfit == Some(*id)).collect(),
             wrong,
-            unreadable: copy.members.keys().copied().filter(|id| unreadable.contains(id)).collect(),
+            unreadable: members.keys().copied().filter(|id| unreadable.contains(id)).collect(),
             is_doubtful,
             is_splitting: records.planned_child(*id).is_some(),
             has_split: published.epoch > 1,
-            foreign: copy.members.keys().copied().filter(|id| foreign.contains(id)).collect(),
-            rewriting_for: copy.members.keys().filter_map(|id| rewrites.get(id).copied()).max(),
+            foreign: members.keys().copied().filter(|id| foreign.contains(id)).collect(),
+            rewriting_for: members.keys().filter_map(|id| rewrites.get(id).copied()).max(),
             excess_bytes: leading.map_or(0, |(_, leading)| leading.excess_bytes),
             records: of_range,
             caught_up: caught_up.iter().copied().map(ReplicaId).collect(),
@@ -311,7 +311,7 @@ mod tests {
     }
 
     /// All nodes answer, and the first leads the range.
-    fn heard(nodes: u64) -> NodeReports {
+    fn node_reports(nodes: u64) -> NodeReports {
         let report = |id| {
             let leading = LedRange { range_id: 4, term: 2, bytes: 10, ..<_>::default() };
             let leading = if id == 1 { vec![leading] } else { Vec::new() };
@@ -327,7 +327,7 @@ mod tests {
 
     #[test]
     fn a_cluster_of_an_earlier_release_is_complete_and_calm() {
-        let view = cluster_view(&records(3), &heard(3)).unwrap();
+        let view = cluster_view(&records(3), &node_reports(3)).unwrap();
         assert!(view.nodes.values().all(|node| node.state == NodeState::Active));
         let range = &view.ranges[&RangeId(4)];
         assert_eq!(
@@ -341,64 +341,70 @@ mod tests {
 
     #[test]
     fn a_range_without_a_leader_is_as_large_as_before() {
-        let (records, mut heard, mut sizes) = (records(3), heard(3), Sizes::default());
-        let size = |heard: &NodeReports, sizes: &mut Sizes| {
-            let mut view = cluster_view(&records, heard).unwrap();
+        let (records, mut node_reports, mut sizes) =
+            (records(3), node_reports(3), RangeSizes::default());
+        let size = |node_reports: &NodeReports, sizes: &mut RangeSizes| {
+            let mut view = cluster_view(&records, node_reports).unwrap();
             sizes.complete(&mut view);
             view.ranges[&RangeId(4)].bytes
         };
-        assert_eq!(size(&heard, &mut sizes), Some(10));
+        assert_eq!(size(&node_reports, &mut sizes), Some(10));
         // The leader's node has restarted, and no other node leads yet.
-        heard.reports.get_mut(&NodeId(1)).unwrap().led.clear();
-        assert_eq!(size(&heard, &mut sizes), Some(10));
-        assert_eq!(size(&heard, &mut sizes), Some(10), "for as long as it takes");
-        assert_eq!(size(&heard, &mut Sizes::default()), None, "a new planner does not know it");
+        node_reports.reports.get_mut(&NodeId(1)).unwrap().led.clear();
+        assert_eq!(size(&node_reports, &mut sizes), Some(10));
+        assert_eq!(size(&node_reports, &mut sizes), Some(10), "for as long as it takes");
+        assert_eq!(
+            size(&node_reports, &mut RangeSizes::default()),
+            None,
+            "a new planner does not know it"
+        );
     }
 
     #[test]
     fn a_node_is_silent_for_the_planner_and_may_still_be_heard_by_others() {
-        let mut heard = heard(4);
-        heard.silences.insert(NodeId(4), Duration::from_secs(400));
-        let node = |heard: &NodeReports| {
-            cluster_view(&records(4), heard).unwrap().nodes[&NodeId(4)].clone()
+        let mut node_reports = node_reports(4);
+        node_reports.downtimes.insert(NodeId(4), Duration::from_secs(400));
+        let node = |node_reports: &NodeReports| {
+            cluster_view(&records(4), node_reports).unwrap().nodes[&NodeId(4)].clone()
         };
-        assert!(node(&heard).is_heard_by_others);
-        for report in heard.reports.values_mut() {
+        assert!(node(&node_reports).is_heard_by_others);
+        for report in node_reports.reports.values_mut() {
             report.connected_node_ids.retain(|id| *id != 4);
         }
-        let lost = node(&heard);
+        let lost = node(&node_reports);
         assert_eq!((lost.is_heard_by_others, lost.silent_for), (false, Duration::from_secs(400)));
     }
 
     #[test]
     fn a_removed_node_does_not_vouch_for_one_that_is_lost() {
-        let (mut records, mut heard) = (records(4), heard(4));
-        heard.silences.insert(NodeId(1), Duration::from_secs(400));
-        for (node, report) in &mut heard.reports {
+        let (mut records, mut node_reports) = (records(4), node_reports(4));
+        node_reports.downtimes.insert(NodeId(1), Duration::from_secs(400));
+        for (node, report) in &mut node_reports.reports {
             report.connected_node_ids.retain(|id| *id != 1 || *node == NodeId(4));
         }
-        let is_heard = |heard: &NodeReports, records: &Records| {
-            cluster_view(records, heard).unwrap().nodes[&NodeId(1)].is_heard_by_others
+        let is_heard = |node_reports: &NodeReports, records: &Records| {
+            cluster_view(records, node_reports).unwrap().nodes[&NodeId(1)].is_heard_by_others
         };
-        heard.forget_removed(&records);
-        assert!(is_heard(&heard, &records), "node 4 answers");
+        node_reports.forget_removed(&records);
+        assert!(is_heard(&node_reports, &records), "node 4 answers");
         records.nodes.get_mut(&4).unwrap().value.state = node_record::State::Removed.into();
-        heard.forget_removed(&records);
-        assert!(!is_heard(&heard, &records));
+        node_reports.forget_removed(&records);
+        assert!(!is_heard(&node_reports, &records));
     }
 
     #[test]
     fn a_silent_node_is_replaced_as_early_as_configured() {
-        let (records, mut heard) = (records(4), heard(4));
-        heard.silences.insert(NodeId(3), Duration::from_secs(20));
-        for report in heard.reports.values_mut() {
+        let (records, mut node_reports) = (records(4), node_reports(4));
+        node_reports.downtimes.insert(NodeId(3), Duration::from_secs(20));
+        for report in node_reports.reports.values_mut() {
             report.connected_node_ids.retain(|id| *id != 3);
         }
-        let decisions =
-            |heard: &NodeReports| plan_moves(&cluster_view(&records, heard).unwrap()).decisions;
-        assert_eq!(decisions(&heard), []);
-        heard.dead_after = Duration::from_secs(15);
-        let decisions = decisions(&heard);
+        let decisions = |node_reports: &NodeReports| {
+            plan_moves(&cluster_view(&records, node_reports).unwrap()).decisions
+        };
+        assert_eq!(decisions(&node_reports), []);
+        node_reports.dead_after = Duration::from_secs(15);
+        let decisions = decisions(&node_reports);
         let [holdfast_placement::Decision::Move { planned_move, .. }] = &decisions[..] else {
             panic!("{decisions:?}")
         };
@@ -410,14 +416,14 @@ mod tests {
 
     #[test]
     fn a_replica_that_differs_is_replaced_as_soon_as_all_members_answer() {
-        let (mut records, mut heard) = (records(4), heard(4));
+        let (mut records, mut node_reports) = (records(4), node_reports(4));
         let distrusted_replica_id = 1_001;
         let record = DivergenceRecord { distrusted_replica_id, ..<_>::default() }.encode_to_vec();
         records.set(&layout::divergence_key(RangeId(4)), Some(&record), 6).unwrap();
-        heard.silences.insert(NodeId(3), Duration::from_secs(1));
-        assert_eq!(plan_moves(&cluster_view(&records, &heard).unwrap()).decisions, []);
-        heard.silences.clear();
-        let plan = plan_moves(&cluster_view(&records, &heard).unwrap());
+        node_reports.downtimes.insert(NodeId(3), Duration::from_secs(1));
+        assert_eq!(plan_moves(&cluster_view(&records, &node_reports).unwrap()).decisions, []);
+        node_reports.downtimes.clear();
+        let plan = plan_moves(&cluster_view(&records, &node_reports).unwrap());
         let [holdfast_placement::Decision::Move { planned_move, .. }] = &plan.decisions[..] else {
             panic!("{plan:?}")
         };
@@ -426,7 +432,7 @@ mod tests {
             (Cause::Damaged, [ReplicaId(1_001)].into())
         );
         records.set(&layout::divergence_key(RangeId(4)), None, 7).unwrap();
-        let plan = plan_moves(&cluster_view(&records, &heard).unwrap());
+        let plan = plan_moves(&cluster_view(&records, &node_reports).unwrap());
         assert_eq!(plan.decisions, [], "it was found equal");
     }
 
@@ -438,8 +444,11 @@ mod tests {
             let record = DivergenceRecord { replica_ids, distrusted_replica_id, ..<_>::default() };
             let (key, value) = (layout::divergence_key(RangeId(4)), record.encode_to_vec());
             records.set(&key, Some(&value), 6).unwrap();
-            let range =
-                cluster_view(&records, &heard(4)).unwrap().ranges.remove(&RangeId(4)).unwrap();
+            let range = cluster_view(&records, &node_reports(4))
+                .unwrap()
+                .ranges
+                .remove(&RangeId(4))
+                .unwrap();
             (range.wrong, range.is_doubtful)
         };
         assert_eq!(differing(&[1_001], 1_001), ([ReplicaId(1_001)].into(), false));
@@ -451,10 +460,10 @@ mod tests {
 
     #[test]
     fn a_range_in_doubt_gives_up_a_lost_replica_if_most_voters_agreed_and_are_still_there() {
-        let (mut records, mut heard) = (records(3), heard(3));
+        let (mut records, mut node_reports) = (records(3), node_reports(3));
         records.keyspaces.get_mut("default").unwrap().value.replicas_wanted = 1;
-        heard.silences.insert(NodeId(3), DEAD_AFTER_DEFAULT);
-        for report in heard.reports.values_mut() {
+        node_reports.downtimes.insert(NodeId(3), DEAD_AFTER_DEFAULT);
+        for report in node_reports.reports.values_mut() {
             report.connected_node_ids.retain(|id| *id != 3);
         }
         for (agreeing_replica_ids, is_given_up) in
@@ -464,7 +473,7 @@ mod tests {
             let record = DivergenceRecord { replica_ids, agreeing_replica_ids, ..<_>::default() };
             let (key, value) = (layout::divergence_key(RangeId(4)), record.encode_to_vec());
             records.set(&key, Some(&value), 6).unwrap();
-            let plan = plan_moves(&cluster_view(&records, &heard).unwrap());
+            let plan = plan_moves(&cluster_view(&records, &node_reports).unwrap());
             assert_eq!(!plan.decisions.is_empty(), is_given_up, "{record:?}: {plan:?}");
         }
     }
@@ -472,14 +481,15 @@ mod tests {
     #[test]
     fn a_voter_that_differs_or_has_a_bad_sector_goes_only_while_all_others_are_fit() {
         let unfit = |distrusted_replica_id, damaged: &[u64], unreadable: &[u64]| {
-            let (mut records, mut heard) = (records(3), heard(3));
+            let (mut records, mut node_reports) = (records(3), node_reports(3));
             let record = DivergenceRecord { distrusted_replica_id, ..<_>::default() };
             let (key, value) = (layout::divergence_key(RangeId(4)), record.encode_to_vec());
             records.set(&key, Some(&value), 6).unwrap();
-            let report = heard.reports.get_mut(&NodeId(2)).unwrap();
+            let report = node_reports.reports.get_mut(&NodeId(2)).unwrap();
             report.damaged_replica_ids = damaged.to_vec();
             report.unreadable_replica_ids = unreadable.to_vec();
-            let range = cluster_view(&records, &heard).unwrap().ranges.remove(&RangeId(4)).unwrap();
+            let range =
+                cluster_view(&records, &node_reports).unwrap().ranges.remove(&RangeId(4)).unwrap();
             range.retired.iter().map(|id| id.0).collect::<Vec<_>>()
         };
         assert_eq!(unfit(1_000, &[1_002], &[]), [1_002]);
@@ -491,9 +501,9 @@ mod tests {
 
     #[test]
     fn a_damaged_replica_is_replaced_on_a_free_node_and_planned_or_dropped_ranges_are_left_out() {
-        let (mut records, mut heard) = (records(4), heard(4));
-        heard.reports.get_mut(&NodeId(2)).unwrap().damaged_replica_ids = vec![1_001, 77];
-        let plan = plan_moves(&cluster_view(&records, &heard).unwrap());
+        let (mut records, mut node_reports) = (records(4), node_reports(4));
+        node_reports.reports.get_mut(&NodeId(2)).unwrap().damaged_replica_ids = vec![1_001, 77];
+        let plan = plan_moves(&cluster_view(&records, &node_reports).unwrap());
         let [holdfast_placement::Decision::Move { planned_move, .. }] = &plan.decisions[..] else {
             panic!("{plan:?}")
         };
@@ -502,10 +512,10 @@ mod tests {
         let draining = node_record::State::Draining.into();
         records.nodes.get_mut(&4).unwrap().value.state = draining;
         assert_eq!(
-            cluster_view(&records, &heard).unwrap().nodes[&NodeId(4)].state,
+            cluster_view(&records, &node_reports).unwrap().nodes[&NodeId(4)].state,
             NodeState::Draining
         );
         records.keyspaces.get_mut("default").unwrap().value.dropping = true;
-        assert!(cluster_view(&records, &heard).unwrap().ranges.is_empty());
+        assert!(cluster_view(&records, &node_reports).unwrap().ranges.is_empty());
     }
 }

@@ -1,6 +1,6 @@
 //! Plans the initial ranges of a new cluster or keyspace, and the nodes that they start on.
 //!
-//! The *founder* of a range is the replica that initializes its Raft group, and its first leader.
+//! The plan also chooses the *first leader* of each range, which bootstraps its Raft group.
 //!
 //! A keyspace is a named collection of keys. It is divided into ranges (shards), each of which owns
 //! a *span* of key hashes. Range 0 stores the cluster's metadata. A `Placement` lists the nodes of
@@ -35,7 +35,7 @@ const DEAD_AFTER: Duration = Duration::from_secs(300);
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct InitialRanges {
     pub(crate) keyspaces: Vec<v1::Keyspace>,
-    /// `leader_node_id` is the founder.
+    /// `leader_node_id` is the first leader.
     pub(crate) ranges: Vec<v1::Range>,
 }
 
@@ -57,20 +57,20 @@ fn ring(nodes: &[v1::Node]) -> Ring {
 
 /// Returns those of `nodes` that new ranges with `replicas` replicas are placed on. It includes
 /// dead nodes only if the others cannot hold all replicas, and then those that responded last.
-/// `silence` returns for how long a node has been unreachable.
+/// `downtime` returns for how long a node has been unreachable.
 ///
 /// # Errors
 /// [`ApiError::FailedPrecondition`]: no node takes replicas.
 pub(crate) fn hosts(
     nodes: Vec<v1::Node>,
     replicas: u32,
-    silence: impl Fn(NodeId) -> Duration,
+    downtime: impl Fn(NodeId) -> Duration,
 ) -> Result<Vec<v1::Node>, ApiError> {
-    let silence = |node: &v1::Node| silence(NodeId(node.id));
+    let downtime = |node: &v1::Node| downtime(NodeId(node.id));
     let with_weight = nodes.into_iter().filter(|node| node.weight_milli > 0);
     let (mut hosts, mut dead): (Vec<_>, Vec<_>) =
-        with_weight.partition(|node| silence(node) < DEAD_AFTER);
-    dead.sort_by_key(silence);
+        with_weight.partition(|node| downtime(node) < DEAD_AFTER);
+    dead.sort_by_key(downtime);
     let missing = (replicas as usize).saturating_sub(hosts.len());
     hosts.extend(dead.into_iter().take(missing));
     if hosts.is_empty() {
@@ -123,8 +123,8 @@ pub(crate) fn ranges_at(
     let mut ranges = Vec::new();
     for (id, span) in ids.into_iter().zip(Span::split_ring(keyspace.ranges)) {
         let nodes = homes.get(&id).map(Vec::as_slice).unwrap_or_default();
-        let founder = leaders.get(&id).or(nodes.first()).copied().unwrap_or_default();
-        ranges.push(range(keyspace, id, span, nodes, founder, next));
+        let first_leader = leaders.get(&id).or(nodes.first()).copied().unwrap_or_default();
+        ranges.push(range(keyspace, id, span, nodes, first_leader, next));
     }
     ranges
 }
@@ -134,7 +134,7 @@ fn range(
     id: RangeId,
     span: Span,
     nodes: &[NodeId],
-    founder: NodeId,
+    first_leader: NodeId,
     next: &mut NextIds,
 ) -> v1::Range {
     // `nodes` has the preferred leader first. Ascending replica ids preserve that order in sets
@@ -153,14 +153,14 @@ fn range(
         membership_term: 0,
         membership_index: 0,
         replicas,
-        leader_node_id: founder.0,
+        leader_node_id: first_leader.0,
         child: None,
     }
 }
 
 /// Plans the initial keyspaces and ranges of a cluster of `nodes`, which have their ids already.
 /// `splits` is the setting of the default keyspace.
-pub(crate) fn beginning(
+pub(crate) fn initial_ranges(
     nodes: &[v1::Node],
     replication_factor: u32,
     splits: Splits,
@@ -245,7 +245,8 @@ pub(crate) fn by_node(ranges: &[v1::Range]) -> BTreeMap<NodeId, Vec<(&v1::Range,
     nodes
 }
 
-/// Returns the descriptors of `node`'s replicas of `ranges`, whose leader hints name the founders.
+/// Returns the descriptors of `node`'s replicas of `ranges`, whose leader hints name the first
+/// leaders.
 pub(crate) fn descriptors(
     cluster: &Bytes,
     keyspaces: &[v1::Keyspace],
@@ -298,41 +299,41 @@ mod tests {
 
     #[test]
     fn default_keyspace_that_may_split_starts_with_one_range() {
-        let (beginning, _) = beginning(&nodes(3), 3, Splits::Auto);
-        let settings = beginning.keyspaces.iter().map(|one| (one.ranges, one.splits().into()));
+        let (initial, _) = initial_ranges(&nodes(3), 3, Splits::Auto);
+        let settings = initial.keyspaces.iter().map(|one| (one.ranges, one.splits().into()));
         let expected = [(1, Splits::Never), (1, Splits::Auto), (1, Splits::Never)];
         assert_eq!(settings.collect::<Vec<(u32, Splits)>>(), expected);
-        assert_eq!(beginning.ranges.len(), 3);
+        assert_eq!(initial.ranges.len(), 3);
     }
 
     #[test]
     fn a_cluster_begins_with_range_0_eight_default_ranges_and_one_for_etcd() {
-        let (beginning, next) = beginning(&nodes(3), 3, Splits::Never);
-        let ids: Vec<_> = beginning.ranges.iter().map(|r| (r.id, r.keyspace_id)).collect();
+        let (initial, next) = initial_ranges(&nodes(3), 3, Splits::Never);
+        let ids: Vec<_> = initial.ranges.iter().map(|r| (r.id, r.keyspace_id)).collect();
         assert_eq!(ids.len(), 10);
         assert_eq!((ids[0], ids[1], ids[8], ids[9]), ((0, 0), (1, 1), (8, 1), (9, 2)));
         assert_eq!(next, NextIds { range: 10, replica: 1030 });
-        assert!(beginning.ranges.iter().all(|r| r.replicas.len() == 3));
-        let led = led_by(&beginning.ranges);
+        assert!(initial.ranges.iter().all(|r| r.replicas.len() == 3));
+        let led = led_by(&initial.ranges);
         assert!(led.values().all(|n| (3..=4).contains(n)), "{led:?}");
     }
 
     #[test]
     fn replica_ids_are_unique_and_start_at_1000() {
-        let (beginning, _) = beginning(&nodes(7), 3, Splits::Never);
+        let (initial, _) = initial_ranges(&nodes(7), 3, Splits::Never);
         let ids: Vec<_> =
-            beginning.ranges.iter().flat_map(|r| r.replicas.iter().map(|r| r.id)).collect();
+            initial.ranges.iter().flat_map(|r| r.replicas.iter().map(|r| r.id)).collect();
         assert_eq!(ids.iter().min(), Some(&1000));
         assert_eq!(ids.iter().collect::<BTreeSet<_>>().len(), ids.len());
-        assert_eq!(beginning.ranges[0].replicas.len(), 5, "range 0 has five replicas on 7 nodes");
+        assert_eq!(initial.ranges[0].replicas.len(), 5, "range 0 has five replicas on 7 nodes");
     }
 
     #[test]
     fn dead_nodes_get_new_replicas_only_if_the_others_are_too_few() {
-        let silence =
+        let downtime =
             |node: NodeId| Duration::from_secs([0, 299, 900, 600, 0][node.0 as usize - 1]);
         let chosen = |replicas| {
-            let hosts = hosts(nodes(5), replicas, silence).unwrap().into_iter();
+            let hosts = hosts(nodes(5), replicas, downtime).unwrap().into_iter();
             hosts.map(|node| node.id).collect::<Vec<_>>()
         };
         assert_eq!(chosen(3), [1, 2, 5]);
@@ -355,26 +356,26 @@ mod tests {
     #[test]
     fn a_cluster_begins_with_even_loads() {
         for count in [2, 4, 5, 7] {
-            let (beginning, _) = beginning(&nodes(count), 3, Splits::Never);
-            let held = by_node(&beginning.ranges).into_values().map(|replicas| replicas.len());
+            let (initial, _) = initial_ranges(&nodes(count), 3, Splits::Never);
+            let held = by_node(&initial.ranges).into_values().map(|replicas| replicas.len());
             let held: Vec<_> = held.collect();
             let (least, most) = (held.iter().min().unwrap(), held.iter().max().unwrap());
             assert!(held.len() as u64 == count && most - least <= 1, "{held:?}");
             let voters = count.min(3) as usize;
-            assert!(beginning.ranges.iter().all(|range| range.replicas.len() >= voters));
+            assert!(initial.ranges.iter().all(|range| range.replicas.len() >= voters));
         }
     }
 
     #[test]
     fn one_node_alone_has_one_replica_of_everything() {
-        let (beginning, _) = beginning(&nodes(1), 3, Splits::Never);
-        assert!(beginning.ranges.iter().all(|r| r.replicas.len() == 1));
-        assert!(beginning.keyspaces.iter().all(|k| k.replication_factor == 1));
+        let (initial, _) = initial_ranges(&nodes(1), 3, Splits::Never);
+        assert!(initial.ranges.iter().all(|r| r.replicas.len() == 1));
+        assert!(initial.keyspaces.iter().all(|k| k.replication_factor == 1));
     }
 
     #[test]
     fn ranges_of_a_keyspace_partition_the_ring_and_are_led_by_healthy_nodes_only() {
-        let (start, mut next) = beginning(&nodes(3), 3, Splits::Never);
+        let (start, mut next) = initial_ranges(&nodes(3), 3, Splits::Never);
         let existing: Placement = start.ranges.iter().map(placement_of).collect();
         let keyspace = v1::Keyspace { id: 3, ranges: 64, ..system_keyspace(3) };
         let healthy = BTreeSet::from([NodeId(1), NodeId(3)]);

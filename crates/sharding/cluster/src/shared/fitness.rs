@@ -3,13 +3,13 @@
 //!
 //! Raft keeps a leader whose disk is full or slow, although another voter would serve clients
 //! better. So every node reports its own state, and ranks all nodes. Each reason to prefer another
-//! leader is an `Obstacle`, and a node's [`Strain`] is the set of its obstacles. For example, node
-//! 1 has a full disk, node 2 is outside the operator's preferred zone, and node 3 has no obstacle.
-//! Node 3 ranks first. Node 2 is next, because a fault outweighs a preference.
+//! leader is an `Obstacle`. For example, node 1 has a full disk, node 2 is outside the operator's
+//! preferred zone, and node 3 has no obstacle. Node 3 ranks first. Node 2 is next, because a fault
+//! outweighs a preference.
 //!
 //! The inputs, in `deps`:
-//! * The `registry` holds the local replicas and monitors their disk. `room()` returns the level of
-//!   free space, a [`Room`], where `None` is a full disk. `space()` also has the disk's faults.
+//! * The `registry` holds the local replicas and monitors their disk. A [`Room`] is the level of
+//!   free space: `Unspecified` (enough), `Scarce` or `None` (full).
 //! * The `transport` has the other nodes' reports: the same disk state, their *delays* (times of
 //!   disk syncs and of round trips), and their *reach* (the nodes that each cannot connect to).
 //!
@@ -31,14 +31,14 @@ use holdfast_wire::v1::NodeLatencies;
 
 use super::delays::{Delays, OwnDelays};
 use super::links::Links;
-use super::ranking::{Obstacle, Ranking, Strain};
+use super::ranking::{LeaderRanking, Obstacle, ObstacleSet};
 use super::voters::{other_voters, voter_nodes};
 use crate::deps::SystemDeps;
 use crate::own_node::OwnNode;
 use crate::system_range::{SystemRange, convert};
 
 /// The state of the disks and connections of all nodes, as far as this node knows it.
-pub struct Fitness {
+pub struct NodeFitness {
     pub(super) deps: Arc<SystemDeps>,
     system_range: Arc<SystemRange>,
     pub(super) own: Arc<OwnNode>,
@@ -49,7 +49,7 @@ pub struct Fitness {
     delays: Mutex<(OwnDelays, Delays)>,
 }
 
-impl Fitness {
+impl NodeFitness {
     pub(crate) fn new(
         deps: &Arc<SystemDeps>,
         own: &Arc<OwnNode>,
@@ -96,7 +96,7 @@ impl Fitness {
     }
 
     /// Returns the faults of `node` that concern all of its ranges, as far as this node knows.
-    fn faults(&self, node: NodeId) -> Strain {
+    fn faults(&self, node: NodeId) -> ObstacleSet {
         let (hangs, do_flushes_fail) = if node == self.own.id() {
             let space = self.deps.registry.space();
             // The disk does not respond, or the Raft logs do not advance because the write-ahead
@@ -105,7 +105,7 @@ impl Fitness {
         } else {
             (self.deps.transport.does_disk_hang(node), self.deps.transport.do_flushes_fail(node))
         };
-        Strain::default()
+        ObstacleSet::default()
             .with(Obstacle::HungDisk, hangs)
             .with(Obstacle::FullDisk, self.room(node) == Room::None)
             .with(Obstacle::PoorConnection, self.is_poorly_connected(node))
@@ -114,45 +114,50 @@ impl Fitness {
     }
 
     /// Ranks the reachable nodes as leaders. Cost: a pass over all nodes.
-    pub(crate) fn ranking(&self) -> Ranking {
+    pub(crate) fn ranking(&self) -> LeaderRanking {
         let (map, records) = (self.deps.map.load(), self.system_range.load());
         let preferences = records.leader_preferences();
         // The nodes of the zone in which the operator wants the leaders.
-        let wanted = map.nodes.values().filter(|node| node.zone == preferences.zone);
-        let wanted: BTreeSet<NodeId> =
-            wanted.filter(|node| !node.zone.is_empty()).map(|node| node.id).collect();
-        let strain = |node: NodeId| {
+        let in_preferred_zone = map.nodes.values().filter(|node| node.zone == preferences.zone);
+        let in_preferred_zone: BTreeSet<NodeId> =
+            in_preferred_zone.filter(|node| !node.zone.is_empty()).map(|node| node.id).collect();
+        let obstacles = |node: NodeId| {
             let state = records.nodes.get(&node.0).map(|known| convert::node_state(&known.value));
             self.faults(node)
                 .with(Obstacle::Draining, state == Some(NodeState::Draining))
                 .with(Obstacle::Avoided, preferences.avoided_node_ids.contains(&node.0))
-                .with(Obstacle::OutsideZone, !wanted.is_empty() && !wanted.contains(&node))
+                .with(
+                    Obstacle::OutsideZone,
+                    !in_preferred_zone.is_empty() && !in_preferred_zone.contains(&node),
+                )
         };
         let (reachable, published) = (self.reachable(), self.deps.transport.delays());
         let delays = Some(self.delays.lock().1.clone());
-        Ranking {
-            strains: reachable.iter().map(|node| (*node, strain(*node))).collect(),
+        LeaderRanking {
+            node_obstacles: reachable.iter().map(|node| (*node, obstacles(*node))).collect(),
             // `defect!` is a seeded bug that only tests enable: slow nodes are not detected.
             delays: delays.filter(|delays| delays.exist() && !defect!(SLOW_NODE_LEADS)),
             nodes: map.nodes.keys().chain(&reachable).copied().collect(),
             // Whether some node runs an older version, which publishes no delays.
-            is_mixed: reachable.iter().any(|n| *n != self.own.id() && !published.contains_key(n)),
-            wanted,
+            has_mixed_versions: reachable
+                .iter()
+                .any(|n| *n != self.own.id() && !published.contains_key(n)),
+            in_preferred_zone,
         }
     }
 
     /// Whether this node has to refuse leadership transfers during a rolling upgrade. Nodes of an
     /// older version cannot see some of its faults, such as being slow. They would keep making it a
     /// leader, and it would transfer each leadership away again.
-    pub(crate) fn repels_leaderships(&self) -> bool {
+    pub(crate) fn refuses_leaderships(&self) -> bool {
         let ranking = self.ranking();
-        let strain = ranking.strain(self.own.id(), &ranking.nodes);
+        let obstacles = ranking.obstacles(self.own.id(), &ranking.nodes);
         // Whether a peer runs a release before 0.3, which does not report unreachable nodes.
         let is_before_0_3 = || self.deps.transport.reach().reported.values().any(Option::is_none);
-        let is_unseen = strain.has(Obstacle::Slow)
-            || (strain.has(Obstacle::PoorConnection) || strain.has(Obstacle::FailingFlushes))
+        let is_unseen = obstacles.has(Obstacle::Slow)
+            || (obstacles.has(Obstacle::PoorConnection) || obstacles.has(Obstacle::FailingFlushes))
                 && is_before_0_3();
-        ranking.is_mixed && is_unseen && !ranking.best_of_all().contains(&self.own.id())
+        ranking.has_mixed_versions && is_unseen && !ranking.best_of_all().contains(&self.own.id())
     }
 
     /// Whether writes that add data are rejected because the disk is full.
@@ -191,7 +196,7 @@ impl Fitness {
     }
 
     /// Checks that at least half of the reachable nodes have free disk space.
-    pub(crate) fn check_room(&self) -> Result<(), ApiError> {
+    pub(crate) fn check_disk_space(&self) -> Result<(), ApiError> {
         let reachable = self.reachable();
         let full = reachable.iter().copied().filter(|node| self.room(*node) == Room::None);
         let full: Vec<NodeId> = full.collect();
@@ -232,39 +237,39 @@ impl Fitness {
         };
         voters.find(|node| match self.room(*node) {
             Room::Scarce => !hangs(*node),
-            room => room == Room::None,
+            level => level == Room::None,
         })
     }
 
     /// Whether `node` has less disk space than this node, so that a range is better led here.
-    pub(crate) fn has_less_room(&self, node: NodeId) -> bool {
+    pub(crate) fn has_less_disk_space(&self, node: NodeId) -> bool {
         self.room(node) > self.deps.registry.room()
             && self.faults(node) > self.faults(self.own.id())
     }
 
-    pub(crate) fn has_room_for(&self, hosted: &Hosted) -> bool {
+    pub(crate) fn has_disk_space_for(&self, hosted: &Hosted) -> bool {
         let membership = hosted.replica.membership();
         let node = |id| membership.members.get(id).copied().unwrap_or_default();
-        membership.voters.iter().all(|voters| self.has_room_on(voters.iter().map(node)))
+        membership.voters.iter().all(|voters| self.has_disk_space_on(voters.iter().map(node)))
     }
 
     /// Whether a range with voters on `nodes` has the disk space for writes.
-    pub(crate) fn has_room_on(&self, nodes: impl Iterator<Item = NodeId>) -> bool {
+    pub(crate) fn has_disk_space_on(&self, nodes: impl Iterator<Item = NodeId>) -> bool {
         let voters = nodes.map(|node| (self.room(node), self.deps.transport.is_away(node)));
-        has_majority_with_room(&voters.collect::<Vec<_>>())
+        has_majority_with_space(&voters.collect::<Vec<_>>())
     }
 }
 
 /// Whether a majority of `voters` has disk space, given the space of each and whether it is
 /// unreachable.
-fn has_majority_with_room(voters: &[(Room, bool)]) -> bool {
+fn has_majority_with_space(voters: &[(Room, bool)]) -> bool {
     let has_majority = |count: usize| voters.is_empty() || 2 * count > voters.len();
     let here = voters.iter().filter(|(_, is_away)| !is_away);
     if !has_majority(here.clone().count()) {
         // Nothing can be written at all, and disk space is not the reason.
         return true;
     }
-    has_majority(here.filter(|(room, _)| *room != Room::None).count())
+    has_majority(here.filter(|(level, _)| *level != Room::None).count())
 }
 
 #[cfg(test)]
@@ -274,10 +279,10 @@ mod tests {
     #[test]
     fn growth_is_refused_where_the_quorum_needs_a_full_disk() {
         let (good, full, away) = ((Room::Scarce, false), (Room::None, false), (Room::Scarce, true));
-        assert!(has_majority_with_room(&[good, good, full]));
-        assert!(has_majority_with_room(&[good, good, away]));
-        assert!(!has_majority_with_room(&[good, full, full]));
-        assert!(!has_majority_with_room(&[good, full, away]));
-        assert!(has_majority_with_room(&[good, away, away]), "there is no quorum");
+        assert!(has_majority_with_space(&[good, good, full]));
+        assert!(has_majority_with_space(&[good, good, away]));
+        assert!(!has_majority_with_space(&[good, full, full]));
+        assert!(!has_majority_with_space(&[good, full, away]));
+        assert!(has_majority_with_space(&[good, away, away]), "there is no quorum");
     }
 }

@@ -20,10 +20,6 @@
 //!
 //! A node of an older version reports no links, and is assumed to reach the same nodes as this one.
 //! A leader that only such nodes cannot reach keeps its leaderships.
-//!
-//! `Reach` has the nodes that this node cannot reach (`unreachable`), and the same set for each
-//! other node (`reported`; `None` for an older version). `Fitness` is this node's knowledge of
-//! the disks and connections of all nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -32,7 +28,7 @@ use holdfast_env::defect;
 use holdfast_model::NodeId;
 
 use super::delays::Delays;
-use super::fitness::Fitness;
+use super::fitness::NodeFitness;
 use crate::deps::Reach;
 
 /// Time for which a link must be broken to count against its ends.
@@ -103,7 +99,7 @@ fn broken_links(own: NodeId, reach: &Reach) -> BTreeSet<Link> {
     links
 }
 
-impl Fitness {
+impl NodeFitness {
     /// Whether `node` has lost more links than another node that could lead its ranges.
     pub(crate) fn is_poorly_connected(&self, node: NodeId) -> bool {
         // `defect!` is a seeded bug that only tests enable: poor connections are ignored.

@@ -34,13 +34,13 @@ use std::sync::Arc;
 use holdfast_gateway::roles::Roles;
 
 use self::cut_pause::CutPause;
-use self::fitness::Fitness;
+use self::fitness::NodeFitness;
 use self::reports::Reporter;
 use crate::control::Rounds;
 use crate::deps::SystemDeps;
 use crate::own_node::OwnNode;
 use crate::system_range::SystemRange;
-use crate::system_range::follow::Follower;
+use crate::system_range::follow::MetadataWatcher;
 
 /// The node's dependencies and the services built on them. Every part holds an `Arc` of it.
 ///
@@ -58,14 +58,14 @@ pub(crate) struct Context {
     pub(crate) system_range: Arc<SystemRange>,
     /// This node's copy of the users and their permissions.
     pub(crate) roles: Arc<Roles>,
-    /// Keeps those copies and the cluster map current. It is unrelated to a Raft follower.
-    pub(crate) follower: Arc<Follower>,
+    /// Keeps those copies and the cluster map current.
+    pub(crate) metadata_watcher: Arc<MetadataWatcher>,
     /// The shared signal that wakes the control loops.
     pub(crate) rounds: Arc<Rounds>,
     /// Pauses leader balancing while a backup or a snapshot scan captures the ranges.
     pub(crate) cut_pause: Arc<CutPause>,
     /// The state of the disks and connections of all nodes.
-    pub(crate) fitness: Arc<Fitness>,
+    pub(crate) fitness: Arc<NodeFitness>,
     /// Makes and gathers the nodes' reports for the planners of moves and splits.
     pub(crate) reporter: Reporter,
 }
@@ -77,10 +77,10 @@ impl Context {
         let system_range = Arc::new(SystemRange::new(&own));
         let roles = Arc::new(Roles::new(deps.auth_staleness_max));
         Self {
-            follower: Arc::new(Follower::new(&deps, &own, &system_range, &roles)),
+            metadata_watcher: Arc::new(MetadataWatcher::new(&deps, &own, &system_range, &roles)),
             rounds: Arc::new(Rounds::new(deps.clock.clone())),
             cut_pause: Arc::default(),
-            fitness: Arc::new(Fitness::new(&deps, &own, &system_range)),
+            fitness: Arc::new(NodeFitness::new(&deps, &own, &system_range)),
             reporter: Reporter::new(&deps, &own),
             deps,
             own,

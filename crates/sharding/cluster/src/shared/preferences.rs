@@ -3,9 +3,9 @@
 //! Every node computes the same result from the *cluster map* (the list of nodes and ranges), so
 //! leader balancing needs no coordination.
 //!
-//! A `Placement` lists the nodes of each range (shard), the preferred leader first. The `Ranking`
-//! orders nodes by their faults, such as a slow or full disk, and by the operator's preferences.
-//! `Records` is this node's copy of the cluster's metadata.
+//! A `Placement` lists the nodes of each range (shard), the preferred leader first. The
+//! `LeaderRanking` orders nodes by their faults, such as a slow or full disk, and by the operator's
+//! preferences. `Records` is this node's copy of the cluster's metadata.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,12 +16,12 @@ use holdfast_model::{ClusterMap, NodeDescriptor, NodeId, RangeDescriptor, RangeI
 use holdfast_placement::Traffic;
 use holdfast_ring::{Keyspaces, Placement, Ring, RingNode, leaders, leaders_by_keyspace};
 
-use super::ranking::Ranking;
+use super::ranking::LeaderRanking;
 use crate::system_range::layout::Records;
 
 /// Leaders are moved only after the healthy nodes and the members of the range have not changed for
 /// this long: a node that has just come back is still catching up, and nodes may briefly disagree.
-pub(crate) const SETTLED: Duration = Duration::from_secs(5);
+pub(crate) const STABLE_PERIOD: Duration = Duration::from_secs(5);
 
 /// The rule by which every node computes the same wanted leaders.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -56,7 +56,7 @@ impl LeaderRule {
 }
 
 /// Returns the voters that should lead each range, most preferred first.
-pub(crate) fn eligible(map: &ClusterMap, ranking: &Ranking) -> Placement {
+pub(crate) fn eligible(map: &ClusterMap, ranking: &LeaderRanking) -> Placement {
     let mut placement = leader_preferences(map);
     for voters in placement.values_mut() {
         let best = ranking.best(&voters.iter().copied().collect());

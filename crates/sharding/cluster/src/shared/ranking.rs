@@ -1,7 +1,8 @@
 //! Ranks the voters of a range as candidates for its leadership.
 //!
-//! An [`Obstacle`] is one reason to prefer another leader. A node's [`Strain`] is the set of its
-//! obstacles, and the voters with the least strain should lead.
+//! An [`Obstacle`] is one reason to prefer another leader. Nodes are compared by their worst
+//! obstacle, then by the next one, and so on. The voters with the least [`ObstacleSet`] should
+//! lead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,9 +56,9 @@ impl Obstacle {
 
 /// The obstacles of a node, the worst first. Less is better.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Strain(Vec<Obstacle>);
+pub(crate) struct ObstacleSet(Vec<Obstacle>);
 
-impl Strain {
+impl ObstacleSet {
     pub(super) fn with(mut self, obstacle: Obstacle, applies: bool) -> Self {
         if applies {
             self.0.insert(self.0.partition_point(|other| *other > obstacle), obstacle);
@@ -69,35 +70,36 @@ impl Strain {
         self.0.contains(&obstacle)
     }
 
-    /// Returns the obstacle that makes this strain worse than `other`; `None` if it is not.
-    pub(crate) fn beyond(&self, other: &Self) -> Option<Obstacle> {
+    /// Returns the obstacle that makes this set worse than `other`; `None` if it is not.
+    pub(crate) fn deciding_obstacle(&self, other: &Self) -> Option<Obstacle> {
         self.0.iter().copied().find(|obstacle| !other.has(*obstacle)).filter(|_| self > other)
     }
 }
 
-/// The strain of the reachable nodes, at one moment.
+/// The obstacles of the reachable nodes, at one moment.
 #[derive(Clone, Debug)]
-pub(crate) struct Ranking {
+pub(crate) struct LeaderRanking {
     /// Without [`Obstacle::Slow`], which depends on the range.
-    pub(super) strains: BTreeMap<NodeId, Strain>,
+    pub(super) node_obstacles: BTreeMap<NodeId, ObstacleSet>,
     /// The sync and round-trip times that the nodes have published; `None` if no node can be slow.
     pub(super) delays: Option<Delays>,
     /// All nodes of the cluster.
     pub(super) nodes: BTreeSet<NodeId>,
     /// The nodes in the preferred zone.
-    pub(super) wanted: BTreeSet<NodeId>,
+    pub(super) in_preferred_zone: BTreeSet<NodeId>,
     /// Whether some node runs an older version, which cannot detect slow nodes. A slow node must
     /// then refuse all transfers to it, so it counts as slow in all ranges or in none.
-    pub(super) is_mixed: bool,
+    pub(super) has_mixed_versions: bool,
 }
 
-impl Ranking {
-    /// Returns the strain of `node` as the leader of `voters`; empty if the node is unreachable.
-    pub(crate) fn strain(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> Strain {
-        let voters = if self.is_mixed { &self.nodes } else { voters };
-        let is_slow = |delays: &Delays| delays.is_slow(node, voters, self.wanted.contains(&node));
-        let strain = self.strains.get(&node).cloned().unwrap_or_default();
-        strain.with(Obstacle::Slow, self.delays.as_ref().is_some_and(is_slow))
+impl LeaderRanking {
+    /// Returns the obstacles of `node` as the leader of `voters`; empty if the node is unreachable.
+    pub(crate) fn obstacles(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> ObstacleSet {
+        let voters = if self.has_mixed_versions { &self.nodes } else { voters };
+        let is_slow =
+            |delays: &Delays| delays.is_slow(node, voters, self.in_preferred_zone.contains(&node));
+        let obstacles = self.node_obstacles.get(&node).cloned().unwrap_or_default();
+        obstacles.with(Obstacle::Slow, self.delays.as_ref().is_some_and(is_slow))
     }
 
     /// Returns the fault that makes `node` a worse leader of `voters` than `other`.
@@ -107,37 +109,42 @@ impl Ranking {
         other: NodeId,
         voters: &BTreeSet<NodeId>,
     ) -> Option<Obstacle> {
-        self.strain(node, voters).beyond(&self.strain(other, voters)).filter(|o| o.is_fault())
+        self.obstacles(node, voters)
+            .deciding_obstacle(&self.obstacles(other, voters))
+            .filter(|o| o.is_fault())
     }
 
     /// Returns the obstacle that makes `node` a worse leader than the best of `voters`.
     pub(crate) fn obstacle(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> Option<Obstacle> {
         let best = self.best(voters).into_iter().next()?;
-        self.strain(node, voters).beyond(&self.strain(best, voters))
+        self.obstacles(node, voters).deciding_obstacle(&self.obstacles(best, voters))
     }
 
     /// Whether `node` has an obstacle, or may have one in some range.
-    pub(crate) fn may_be_strained(&self, node: NodeId) -> bool {
-        self.delays.is_some() || self.strains.get(&node).is_some_and(|strain| !strain.0.is_empty())
+    pub(crate) fn may_have_obstacles(&self, node: NodeId) -> bool {
+        self.delays.is_some()
+            || self.node_obstacles.get(&node).is_some_and(|obstacles| !obstacles.0.is_empty())
     }
 
-    /// Returns the reachable ones of `voters`, with their strain, the best first.
-    pub(crate) fn ranked(&self, voters: &BTreeSet<NodeId>) -> Vec<(Strain, NodeId)> {
-        let reachable = voters.iter().copied().filter(|node| self.strains.contains_key(node));
-        let mut ranked: Vec<_> = reachable.map(|node| (self.strain(node, voters), node)).collect();
+    /// Returns the reachable ones of `voters`, with their obstacles, the best first.
+    pub(crate) fn ranked(&self, voters: &BTreeSet<NodeId>) -> Vec<(ObstacleSet, NodeId)> {
+        let reachable =
+            voters.iter().copied().filter(|node| self.node_obstacles.contains_key(node));
+        let mut ranked: Vec<_> =
+            reachable.map(|node| (self.obstacles(node, voters), node)).collect();
         ranked.sort_unstable();
         ranked
     }
 
     /// Returns the same for a range with a voter on every node.
-    pub(super) fn all(&self) -> Vec<(Strain, NodeId)> {
+    pub(super) fn all(&self) -> Vec<(ObstacleSet, NodeId)> {
         self.ranked(&self.nodes)
     }
 
     /// Returns those of `voters` that should lead.
     pub(crate) fn best(&self, voters: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let ranked = self.ranked(voters);
-        let best = ranked.iter().take_while(|(strain, _)| *strain == ranked[0].0);
+        let best = ranked.iter().take_while(|(obstacles, _)| *obstacles == ranked[0].0);
         best.map(|(_, node)| *node).collect()
     }
 
@@ -149,16 +156,24 @@ impl Ranking {
     /// Returns the ranking that all nodes share, even older ones. If nodes ranked differently, they
     /// would transfer leaders back and forth.
     pub(crate) fn agreed(&self) -> Self {
-        Self { delays: self.delays.clone().filter(|_| !self.is_mixed), ..self.clone() }
+        Self { delays: self.delays.clone().filter(|_| !self.has_mixed_versions), ..self.clone() }
     }
 
     /// Creates the ranking of nodes without delays.
     #[cfg(test)]
     pub(crate) fn of(nodes: &[(u64, &[Obstacle])]) -> Self {
-        let strain = |of: &[_]| of.iter().fold(Strain::default(), |all, one| all.with(*one, true));
-        let strains: BTreeMap<_, _> = nodes.iter().map(|n| (NodeId(n.0), strain(n.1))).collect();
-        let nodes = strains.keys().copied().collect();
-        Self { strains, delays: None, nodes, wanted: BTreeSet::new(), is_mixed: false }
+        let obstacles =
+            |of: &[_]| of.iter().fold(ObstacleSet::default(), |all, one| all.with(*one, true));
+        let node_obstacles: BTreeMap<_, _> =
+            nodes.iter().map(|n| (NodeId(n.0), obstacles(n.1))).collect();
+        let nodes = node_obstacles.keys().copied().collect();
+        Self {
+            node_obstacles,
+            delays: None,
+            nodes,
+            in_preferred_zone: BTreeSet::new(),
+            has_mixed_versions: false,
+        }
     }
 }
 
@@ -172,7 +187,7 @@ mod tests {
     use super::*;
 
     fn best(nodes: [&[Obstacle]; 3], voters: &[u64]) -> Vec<u64> {
-        let ranking = Ranking::of(&(1..).zip(nodes).collect::<Vec<_>>());
+        let ranking = LeaderRanking::of(&(1..).zip(nodes).collect::<Vec<_>>());
         ranking.best(&voters.iter().copied().map(NodeId).collect()).iter().map(|n| n.0).collect()
     }
 
@@ -196,17 +211,18 @@ mod tests {
         let sync = |sync_ms| wire::Delays { sync_ms, links: Vec::new() };
         let mut delays = Delays::new(Duration::ZERO);
         delays.update([(two, sync(0)), (three, sync(1_000))].into(), Duration::from_secs(60));
-        let nodes = Ranking::of(&[(1, &[]), (2, &[]), (3, &[])]);
-        let ranking = Ranking { delays: Some(delays), ..nodes };
+        let nodes = LeaderRanking::of(&[(1, &[]), (2, &[]), (3, &[])]);
+        let ranking = LeaderRanking { delays: Some(delays), ..nodes };
         assert_eq!(ranking.agreed().best_of_all(), [one, two].into());
-        let mixed = Ranking { is_mixed: true, ..ranking };
+        let mixed = LeaderRanking { has_mixed_versions: true, ..ranking };
         assert_eq!(mixed.agreed().best_of_all(), [one, two, three].into());
         assert_eq!(mixed.fault(three, one, &mixed.nodes), Some(Obstacle::Slow));
     }
 
     #[test]
     fn the_reason_is_the_obstacle_that_the_other_node_lacks() {
-        let ranking = Ranking::of(&[(1, &[LowSpace]), (2, &[Avoided, LowSpace]), (3, &[FullDisk])]);
+        let ranking =
+            LeaderRanking::of(&[(1, &[LowSpace]), (2, &[Avoided, LowSpace]), (3, &[FullDisk])]);
         let [one, two, three] = [1, 2, 3].map(NodeId);
         let all = &ranking.nodes;
         assert_eq!([one, two].map(|node| ranking.obstacle(node, all)), [None, Some(Avoided)]);

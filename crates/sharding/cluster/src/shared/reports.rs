@@ -2,8 +2,8 @@
 //!
 //! One node plans the replica moves and range (shard) splits of the whole cluster, but only each
 //! node knows its own state. So the planner polls them. A report might say: "I can write 80 GB more
-//! (`room_bytes`), am connected to nodes 2 and 3, can receive two more snapshots (`Slots`), and
-//! lead range 7, which has 5 GB and whose learner has caught up."
+//! (`room_bytes`), am connected to nodes 2 and 3, can receive two more snapshots, and lead range 7,
+//! which has 5 GB and whose learner has caught up."
 //!
 //! A split increases the range's *epoch*, and copies no data: both halves share the old LSM tables.
 //! These tables are *foreign* until a half has *rewritten* them without the other's keys. Reports
@@ -23,7 +23,7 @@ use holdfast_placement::split::is_overloaded;
 use holdfast_replica::Hosted;
 use holdfast_wire::peer::v1::{LedRange, NodeReport, ReportRequest, SplitReport};
 
-use super::cluster_view::{NodeReports, ROOM_UNKNOWN};
+use super::cluster_view::{FREE_BYTES_UNKNOWN, NodeReports};
 use super::rewrites::Rewrites;
 use super::samples::Samples;
 use super::succession::superseded;
@@ -81,7 +81,7 @@ impl Reporter {
         let foreign: Vec<&Hosted> =
             hosted.values().map(Arc::as_ref).filter(|hosted| has_foreign_tables(hosted)).collect();
         NodeReport {
-            room_bytes: reported_room(space.room_bytes),
+            room_bytes: reported_free_bytes(space.room_bytes),
             stalled_ms: millis(space.stalled_for),
             damaged_replica_ids: damaged.map(|group| group.replica.0).collect(),
             unreadable_replica_ids: unreadable.iter().map(|group| group.replica.0).collect(),
@@ -181,36 +181,37 @@ impl Reporter {
 
     /// Requests the reports of all nodes in `records`, and records which are unreachable. A node's
     /// old report stays if no new one arrives.
-    pub(crate) async fn gather(&self, records: &Records, heard: &mut NodeReports) {
+    pub(crate) async fn gather(&self, records: &Records, node_reports: &mut NodeReports) {
         let nodes: Vec<NodeId> = records.nodes.keys().copied().map(NodeId).collect();
         let requests = nodes.iter().copied();
         let requests =
             requests.map(|node| async move { Some((node, self.report_of(node).await?)) });
         let reports = join_all(requests).await;
         // The ages in an old report do not advance, and would delay repairs forever.
-        heard.reports.values_mut().for_each(|report| report.rewrites.clear());
-        heard.reports.extend(reports.into_iter().flatten());
-        heard.forget_removed(records);
-        let led = heard.reports.values().flat_map(|report| &report.led);
+        node_reports.reports.values_mut().for_each(|report| report.rewrites.clear());
+        node_reports.reports.extend(reports.into_iter().flatten());
+        node_reports.forget_removed(records);
+        let led = node_reports.reports.values().flat_map(|report| &report.led);
         let has_candidates = led.filter_map(|range| range.split.as_ref()).any(is_candidate);
         self.has_candidates.store(has_candidates, Ordering::Relaxed);
-        self.update_silences(records, heard);
-        heard.now = self.deps.clock.wall();
-        heard.dead_after = self.deps.dead_after;
-        heard.superseded = superseded(records, heard);
+        self.update_downtimes(records, node_reports);
+        node_reports.now = self.deps.clock.wall();
+        node_reports.dead_after = self.deps.dead_after;
+        node_reports.superseded = superseded(records, node_reports);
     }
 
     /// Records which nodes are unreachable now, and for how long. Sends no request.
-    pub(crate) fn update_silences(&self, records: &Records, heard: &mut NodeReports) {
-        let silence = |node| Some((node, self.deps.transport.silence(node)?));
-        heard.silences = records.nodes.keys().copied().map(NodeId).filter_map(silence).collect();
+    pub(crate) fn update_downtimes(&self, records: &Records, node_reports: &mut NodeReports) {
+        let downtime = |node| Some((node, self.deps.transport.silence(node)?));
+        node_reports.downtimes =
+            records.nodes.keys().copied().map(NodeId).filter_map(downtime).collect();
     }
 }
 
 /// Returns the free disk space that a node reports. One that has just started does not know it yet.
 /// If it counted as full, the moves to it would be cancelled.
-fn reported_room(room_bytes: Option<u64>) -> u64 {
-    room_bytes.unwrap_or(ROOM_UNKNOWN)
+fn reported_free_bytes(room_bytes: Option<u64>) -> u64 {
+    room_bytes.unwrap_or(FREE_BYTES_UNKNOWN)
 }
 
 fn has_foreign_tables(hosted: &Hosted) -> bool {
@@ -230,7 +231,7 @@ mod tests {
 
     #[test]
     fn a_node_that_has_not_looked_at_its_disk_yet_does_not_pass_for_a_full_one() {
-        assert!(reported_room(None) > u64::from(u32::MAX));
-        assert_eq!([reported_room(Some(0)), reported_room(Some(5))], [0, 5]);
+        assert!(reported_free_bytes(None) > u64::from(u32::MAX));
+        assert_eq!([reported_free_bytes(Some(0)), reported_free_bytes(Some(5))], [0, 5]);
     }
 }

@@ -16,8 +16,7 @@
 //!   example by moving replicas or balancing leaders.
 //! * A *range* is a shard with its own Raft group. `Hosted` is its replica on this node, which a
 //!   `GroupId` identifies. The *map* lists all nodes, keyspaces and ranges.
-//! * A node's `Strain` is the set of reasons why it should not lead, such as a full disk. Its
-//!   `Phase` says whether it is starting, without a cluster, serving or stopping.
+//! * An `ObstacleSet` has the reasons why a node should not lead, such as a full disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,8 +28,8 @@ use holdfast_replica::{GroupId, Hosted, LeaderInfo};
 use holdfast_runtime::Deadline;
 use holdfast_wire::peer::v1::RangeSize;
 
-use super::preferences::SETTLED;
-use super::ranking::Strain;
+use super::preferences::STABLE_PERIOD;
+use super::ranking::ObstacleSet;
 use crate::control::{ControlLoop, TICK, Trigger};
 use crate::own_node::Phase;
 use crate::shared::Context;
@@ -40,8 +39,9 @@ const ACTIVE_PERIOD: Duration = Duration::from_secs(10);
 /// Longest pause between two rounds.
 pub(crate) const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
-// Leader balancing waits until nothing has changed for `SETTLED`, and needs a round after that.
-const _: () = assert!(ACTIVE_PERIOD.as_secs() > SETTLED.as_secs());
+// Leader balancing waits until nothing has changed for `STABLE_PERIOD`, and needs a round after
+// that.
+const _: () = assert!(ACTIVE_PERIOD.as_secs() > STABLE_PERIOD.as_secs());
 
 /// The progress of a replica. Its members, its settings and its leader change only with an entry or
 /// a term, so nothing about the range has changed while this is the same.
@@ -115,24 +115,24 @@ struct Observation {
     /// The version of the state machine's behavior that the cluster allows.
     apply_version: u32,
     /// The reachable nodes, this one included, with the state of their disks and links.
-    nodes: Vec<(Strain, NodeId)>,
+    nodes: Vec<(ObstacleSet, NodeId)>,
     /// The sizes of ranges led elsewhere, of keyspaces with a quota.
     sizes: BTreeMap<RangeId, RangeSize>,
 }
 
 /// Decides after each poll whether a round is due.
-struct Pace {
+struct RoundPacer {
     seen: Option<Observation>,
     /// The time until which a round follows every poll.
     active_until: Deadline,
     /// The time at which a round is due even without a change.
-    calm_until: Deadline,
+    idle_deadline: Deadline,
 }
 
-impl Pace {
+impl RoundPacer {
     fn new() -> Self {
         let now = Deadline::after(Duration::ZERO);
-        Self { seen: None, active_until: now, calm_until: now }
+        Self { seen: None, active_until: now, idle_deadline: now }
     }
 
     /// Whether a round is due, given the node's current state and whether there are other reasons:
@@ -142,9 +142,9 @@ impl Pace {
             self.seen = Some(observation);
             self.active_until = Deadline::after(ACTIVE_PERIOD);
         }
-        let is_due = !self.active_until.has_passed() || self.calm_until.has_passed();
+        let is_due = !self.active_until.has_passed() || self.idle_deadline.has_passed();
         if is_due {
-            self.calm_until = Deadline::after(IDLE_INTERVAL);
+            self.idle_deadline = Deadline::after(IDLE_INTERVAL);
         }
         is_due
     }
@@ -153,7 +153,7 @@ impl Pace {
 /// The loop that decides when the other loops have a round.
 pub(crate) struct RoundTimer {
     context: Arc<Context>,
-    pace: Pace,
+    pacer: RoundPacer,
     replica_states: ReplicaStates,
 }
 
@@ -161,7 +161,7 @@ impl RoundTimer {
     pub(crate) fn new(context: &Arc<Context>) -> Self {
         Self {
             context: context.clone(),
-            pace: Pace::new(),
+            pacer: RoundPacer::new(),
             replica_states: ReplicaStates::default(),
         }
     }
@@ -198,7 +198,7 @@ impl ControlLoop for RoundTimer {
         self.context.fitness.refresh();
         let has_changed = self.poll_replicas();
         let observation = self.observation();
-        if self.pace.is_due(observation, is_unfinished || has_changed) {
+        if self.pacer.is_due(observation, is_unfinished || has_changed) {
             self.context.rounds.begin();
         }
         Trigger::Tick(TICK)
@@ -220,32 +220,32 @@ mod tests {
             revision,
             map: Revision(7),
             apply_version: 2,
-            nodes: vec![(Strain::default(), NodeId(1))],
+            nodes: vec![(ObstacleSet::default(), NodeId(1))],
             sizes: BTreeMap::new(),
         }
     }
 
     /// Polls for `time`; returns the number of rounds that were due.
-    async fn poll(pace: &mut Pace, time: Duration, revision: u64, has_work: bool) -> u32 {
+    async fn poll(pacer: &mut RoundPacer, time: Duration, revision: u64, has_work: bool) -> u32 {
         let mut rounds = 0;
         for _ in 0..time.as_millis() / TICK.as_millis() {
             holdfast_runtime::sleep(TICK).await;
-            rounds += u32::from(pace.is_due(observation(revision), has_work));
+            rounds += u32::from(pacer.is_due(observation(revision), has_work));
         }
         rounds
     }
 
     #[tokio::test(start_paused = true)]
     async fn rounds_follow_each_other_after_a_change_and_are_rare_without_one() {
-        let mut pace = Pace::new();
+        let mut pacer = RoundPacer::new();
         let (minute, second) = (Duration::from_secs(60), Duration::from_secs(1));
         for revision in [1, 2] {
-            assert_eq!(poll(&mut pace, second, revision, false).await, 4);
-            poll(&mut pace, ACTIVE_PERIOD, revision, false).await;
-            let rounds = poll(&mut pace, minute, revision, false).await;
+            assert_eq!(poll(&mut pacer, second, revision, false).await, 4);
+            poll(&mut pacer, ACTIVE_PERIOD, revision, false).await;
+            let rounds = poll(&mut pacer, minute, revision, false).await;
             assert!((11..=12).contains(&rounds), "{rounds} a minute");
         }
-        assert_eq!(poll(&mut pace, minute, 2, true).await, 240, "something is left to do");
+        assert_eq!(poll(&mut pacer, minute, 2, true).await, 240, "something is left to do");
     }
 
     /// Polls replicas given as (id, applied entry, whether the members are committed); returns

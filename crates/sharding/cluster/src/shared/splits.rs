@@ -33,12 +33,16 @@ pub(crate) fn was_replaced(record: &KeyspaceRecord) -> bool {
 pub(crate) fn void(records: &Records, parent: RangeId, transaction: &mut Transaction) {
     if let Some(record) = records.splits.get(&parent) {
         transaction.delete(layout::split_key(parent), record.revision);
-        condemn_child(records, parent, transaction);
+        mark_child_removed(records, parent, transaction);
     }
 }
 
 /// Adds the writes that mark the replicas of the planned child of `parent` as removed.
-pub(crate) fn condemn_child(records: &Records, parent: RangeId, transaction: &mut Transaction) {
+pub(crate) fn mark_child_removed(
+    records: &Records,
+    parent: RangeId,
+    transaction: &mut Transaction,
+) {
     for replica in records.planned_child(parent).iter().flat_map(|child| &child.replicas) {
         let id = ReplicaId(replica.id);
         // A record that is gone belonged to a replica that is destroyed.

@@ -49,16 +49,17 @@ pub(crate) fn next_deletion(records: &Records) -> Option<Transaction> {
     Some(transaction)
 }
 
-/// Returns the nodes that no node can reach, and whose successor responds. `heard` has the nodes'
-/// status reports, and its `silences` lists the nodes that have not responded. Such a node is
-/// *heard by others* if a reachable node is still connected to it.
-pub(crate) fn superseded(records: &Records, heard: &NodeReports) -> BTreeSet<NodeId> {
-    let responds = |id| heard.reports.contains_key(&id) && !heard.silences.contains_key(&id);
+/// Returns the nodes that no node can reach, and whose successor responds. A node that this one
+/// cannot reach is left out while a reachable node is still connected to it.
+pub(crate) fn superseded(records: &Records, node_reports: &NodeReports) -> BTreeSet<NodeId> {
+    let responds =
+        |id| node_reports.reports.contains_key(&id) && !node_reports.downtimes.contains_key(&id);
     let has_successor = |old: &NodeId| {
         let new = records.successors.get(&old.0);
         new.is_some_and(|new| counts(records, old.0, new.value) && responds(NodeId(new.value)))
     };
-    let silent = heard.silences.keys().copied().filter(|id| !heard.is_heard_by_others(*id));
+    let silent =
+        node_reports.downtimes.keys().copied().filter(|id| !node_reports.is_heard_by_others(*id));
     silent.filter(has_successor).collect()
 }
 
@@ -100,7 +101,8 @@ pub(crate) mod tests {
     const NOW: Duration = Duration::from_secs(1_700_000_000);
     pub(crate) const OLD: NodeId = NodeId(3);
 
-    /// Node 3 has been silent for 20 s. Node 4 has its address, and joined `age_s` seconds ago.
+    /// Node 3 has been unreachable for 20 s. Node 4 has its address, and joined `age_s` seconds
+    /// ago.
     pub(crate) fn replaced(age_s: u64) -> (Records, NodeReports) {
         let cluster = Some(Versioned { value: Cluster::default(), revision: 1 });
         let mut records = Records { cluster, ..Records::default() };
@@ -113,21 +115,21 @@ pub(crate) mod tests {
             record(&mut admission, &records, id, &value);
             apply(&mut records, &admission);
         }
-        let mut heard = NodeReports {
+        let mut node_reports = NodeReports {
             reports: [1, 2, 4].map(|id| (NodeId(id), NodeReport::default())).into(),
-            silences: [(OLD, Duration::from_secs(20))].into(),
+            downtimes: [(OLD, Duration::from_secs(20))].into(),
             now: NOW,
             ..NodeReports::default()
         };
-        heard.superseded = superseded(&records, &heard);
-        (records, heard)
+        node_reports.superseded = superseded(&records, &node_reports);
+        (records, node_reports)
     }
 
     #[test]
     fn a_node_is_lost_as_soon_as_a_new_one_responds_at_its_address() {
-        let (records, heard) = replaced(5);
-        assert_eq!(heard.superseded, [OLD].into());
-        let view = cluster_view(&records, &heard).unwrap();
+        let (records, node_reports) = replaced(5);
+        assert_eq!(node_reports.superseded, [OLD].into());
+        let view = cluster_view(&records, &node_reports).unwrap();
         assert_eq!(view.nodes[&OLD].silent_for, view.dead_after);
     }
 
@@ -138,10 +140,10 @@ pub(crate) mod tests {
 
     #[test]
     fn a_member_that_takes_over_an_address_is_never_a_successor() {
-        let (mut records, mut heard) = replaced(5);
+        let (mut records, mut node_reports) = replaced(5);
         records.successors.clear();
-        heard.silences.insert(OLD, heard.dead_after);
-        assert!(superseded(&records, &heard).is_empty());
+        node_reports.downtimes.insert(OLD, node_reports.dead_after);
+        assert!(superseded(&records, &node_reports).is_empty());
     }
 
     #[test]
@@ -151,10 +153,10 @@ pub(crate) mod tests {
             |old| old.node.as_mut().unwrap().peer_address = "d:1".into(),
         ];
         for change in changes {
-            let (mut records, heard) = replaced(5);
+            let (mut records, node_reports) = replaced(5);
             assert!(next_deletion(&records).is_none());
             change(&mut records.nodes.get_mut(&OLD.0).unwrap().value);
-            assert!(superseded(&records, &heard).is_empty());
+            assert!(superseded(&records, &node_reports).is_empty());
             let deletion = next_deletion(&records).unwrap();
             apply(&mut records, &deletion);
             assert!(records.successors.is_empty());
@@ -164,15 +166,17 @@ pub(crate) mod tests {
     #[test]
     fn the_old_node_must_be_silent_for_all_and_the_new_one_must_respond() {
         let changes: [fn(&mut NodeReports); 4] = [
-            |heard| heard.silences.clear(),
-            |heard| heard.reports.get_mut(&NodeId(2)).unwrap().connected_node_ids.push(OLD.0),
-            |heard| heard.reports.retain(|id, _| id.0 != 4),
-            |heard| heard.silences.extend([(NodeId(4), Duration::from_secs(1))]),
+            |node_reports| node_reports.downtimes.clear(),
+            |node_reports| {
+                node_reports.reports.get_mut(&NodeId(2)).unwrap().connected_node_ids.push(OLD.0)
+            },
+            |node_reports| node_reports.reports.retain(|id, _| id.0 != 4),
+            |node_reports| node_reports.downtimes.extend([(NodeId(4), Duration::from_secs(1))]),
         ];
         for change in changes {
-            let (records, mut heard) = replaced(5);
-            change(&mut heard);
-            assert!(superseded(&records, &heard).is_empty(), "{heard:?}");
+            let (records, mut node_reports) = replaced(5);
+            change(&mut node_reports);
+            assert!(superseded(&records, &node_reports).is_empty(), "{node_reports:?}");
         }
     }
 }

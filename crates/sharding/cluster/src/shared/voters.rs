@@ -52,16 +52,16 @@ pub(crate) fn voter_nodes(hosted: &Hosted) -> Vec<BTreeSet<NodeId>> {
 pub(crate) fn votes(hosted: &Hosted) -> bool {
     let own = hosted.group.replica;
     let created = hosted.range.replicas.iter().find(|replica| replica.id == own);
-    let is_founder = created.is_some_and(|replica| replica.role == ReplicaRole::Voter);
-    has_vote(&hosted.replica.membership(), own, is_founder)
+    let is_first_leader = created.is_some_and(|replica| replica.role == ReplicaRole::Voter);
+    has_vote(&hosted.replica.membership(), own, is_first_leader)
 }
 
-fn has_vote(membership: &MembershipInfo, own: ReplicaId, is_founder: bool) -> bool {
+fn has_vote(membership: &MembershipInfo, own: ReplicaId, is_first_leader: bool) -> bool {
     match membership.position {
         // A voter that is being removed sees the joint membership, and no later one. So only the
         // new set counts.
         Some(_) => membership.voters.last().is_some_and(|voters| voters.contains(&own)),
-        None => is_founder,
+        None => is_first_leader,
     }
 }
 

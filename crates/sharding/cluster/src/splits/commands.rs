@@ -30,7 +30,7 @@ use crate::shared::Context;
 use crate::shared::splits::was_replaced;
 use crate::system_range::layout::{self, Records};
 use crate::system_range::transaction::{Transaction, revision_of};
-use crate::system_range::{ATTEMPTS_MAX, BUSY};
+use crate::system_range::{ATTEMPTS_MAX, TOO_MANY_CONFLICTS};
 use crate::versions::{OLD_VERSION, SPLITS};
 
 /// Serves the command that splits a range.
@@ -71,7 +71,7 @@ impl SplitCommands {
                 return Ok(split);
             }
         }
-        Err(ApiError::FailedPrecondition(BUSY.into()))
+        Err(ApiError::FailedPrecondition(TOO_MANY_CONFLICTS.into()))
     }
 }
 

@@ -60,7 +60,7 @@ type Task = (RangeId, Side);
 
 /// One leader's in-memory state of a split.
 #[derive(Debug, Default)]
-struct Memory {
+struct SplitCache {
     /// The nodes that have confirmed that their child exists.
     created: BTreeSet<NodeId>,
     /// The latest problem, and the time of the first one since the split last made progress.
@@ -74,7 +74,7 @@ struct StepInput {
     parent: RangeId,
     /// The replica that leads this side.
     hosted: Arc<Hosted>,
-    memory: Arc<Mutex<Memory>>,
+    cache: Arc<Mutex<SplitCache>>,
 }
 
 /// Takes the steps of splits for the ranges that this node leads.
@@ -97,7 +97,7 @@ impl SplitExecutor {
     }
 
     pub(crate) fn into_loop(self) -> impl ControlLoop {
-        SplitLoop { executor: Arc::new(self), tasks: TaskPool::new(), memories: BTreeMap::new() }
+        SplitLoop { executor: Arc::new(self), tasks: TaskPool::new(), caches: BTreeMap::new() }
     }
 
     /// Whether this node has a replica of the parent or the child of a planned split.
@@ -126,14 +126,14 @@ impl SplitExecutor {
         led
     }
 
-    fn failing_for(&self, memory: &Memory) -> Duration {
-        let since = memory.problem.as_ref().map(|(_, since)| *since);
+    fn failing_for(&self, cache: &SplitCache) -> Duration {
+        let since = cache.problem.as_ref().map(|(_, since)| *since);
         since.map_or(Duration::ZERO, |since| self.context.clock.monotonic().saturating_sub(since))
     }
 
-    fn lasting_problem(&self, memory: &Mutex<Memory>) -> Option<String> {
-        let memory = memory.lock();
-        let problem = memory.problem.as_ref().filter(|_| self.failing_for(&memory) >= REPORT_AFTER);
+    fn lasting_problem(&self, cache: &Mutex<SplitCache>) -> Option<String> {
+        let cache = cache.lock();
+        let problem = cache.problem.as_ref().filter(|_| self.failing_for(&cache) >= REPORT_AFTER);
         problem.map(|(problem, _)| problem.clone())
     }
 
@@ -144,15 +144,15 @@ impl SplitExecutor {
         };
         let Err(problem) = stepped else { return };
         {
-            let mut memory = input.memory.lock();
-            let (last, since) = memory
+            let mut cache = input.cache.lock();
+            let (last, since) = cache
                 .problem
                 .take()
                 .unwrap_or_else(|| (String::new(), self.context.clock.monotonic()));
             if last != problem {
                 tracing::info!(range = %input.parent, problem, "split cannot continue yet");
             }
-            memory.problem = Some((problem, since));
+            cache.problem = Some((problem, since));
         }
         drop(input);
         sleep(RETRY).await;
@@ -170,10 +170,10 @@ impl SplitExecutor {
             return Ok(());
         };
         let step = {
-            let mut memory = input.memory.lock();
+            let mut cache = input.cache.lock();
             // A proposal that seemed to fail may have been applied after all.
             if config.epoch.0 > record.value.epoch {
-                memory.problem = None;
+                cache.problem = None;
             }
             let nodes = child.replicas.iter().map(|replica| NodeId(replica.node_id));
             parent_step(&Parent {
@@ -184,8 +184,8 @@ impl SplitExecutor {
                 last_membership: Some(position.index),
                 may_split: config.may_split,
                 node: self.context.own.id(),
-                unconfirmed: nodes.filter(|node| !memory.created.contains(node)).collect(),
-                failing_for: self.failing_for(&memory),
+                unconfirmed: nodes.filter(|node| !cache.created.contains(node)).collect(),
+                failing_for: self.failing_for(&cache),
             })
         };
         match step {
@@ -216,20 +216,20 @@ impl SplitExecutor {
             let descriptor = empty_child(&input.hosted.descriptor, child, *node, id.0);
             let descriptor = descriptor.ok_or("the split has no replica for it")?;
             self.create_on(*node, descriptor).await?;
-            input.memory.lock().created.insert(*node);
+            input.cache.lock().created.insert(*node);
             Ok::<(), String>(())
         });
         let results = join_all(requests).await;
-        let mut memory = input.memory.lock();
-        match nodes.iter().find(|node| !memory.created.contains(node)) {
+        let mut cache = input.cache.lock();
+        match nodes.iter().find(|node| !cache.created.contains(node)) {
             Some(NodeId(node)) => {
                 let problem = results.into_iter().find_map(Result::err);
                 let problem = problem.unwrap_or_else(|| "it has no replica of the range".into());
                 Err(format!("node {node} has not created the new range: {problem}"))
             }
             None => {
-                memory.problem = None;
-                drop(memory);
+                cache.problem = None;
+                drop(cache);
                 // Records that a simulation has reached this state.
                 sometimes!(CHILDREN_CREATED);
                 Ok(())
@@ -307,7 +307,7 @@ impl SplitExecutor {
 struct SplitLoop {
     executor: Arc<SplitExecutor>,
     tasks: TaskPool<Task>,
-    memories: BTreeMap<Task, Arc<Mutex<Memory>>>,
+    caches: BTreeMap<Task, Arc<Mutex<SplitCache>>>,
 }
 
 impl ControlLoop for SplitLoop {
@@ -325,13 +325,13 @@ impl ControlLoop for SplitLoop {
         let records = executor.context.system_range.load();
         executor.status.note_applied(&records);
         let led = executor.led(&records);
-        self.memories.retain(|task, _| led.contains_key(task));
+        self.caches.retain(|task, _| led.contains_key(task));
         let mut problems = BTreeMap::new();
         for (task, (parent, hosted)) in led {
-            let memory = self.memories.entry(task).or_default().clone();
-            problems.extend(executor.lasting_problem(&memory).map(|problem| (parent, problem)));
+            let cache = self.caches.entry(task).or_default().clone();
+            problems.extend(executor.lasting_problem(&cache).map(|problem| (parent, problem)));
             if !self.tasks.running().contains(&task) {
-                let input = StepInput { records: records.clone(), parent, hosted, memory };
+                let input = StepInput { records: records.clone(), parent, hosted, cache };
                 self.tasks.start(task, executor.clone().run_step(task.1, input));
             }
         }
@@ -367,7 +367,7 @@ async fn propose(
         holdfast_replica::Error::Membership(reason) => reason,
         other => other.to_string(),
     })?;
-    input.memory.lock().problem = None;
+    input.cache.lock().problem = None;
     Ok(())
 }
 

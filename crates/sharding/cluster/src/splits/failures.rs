@@ -35,7 +35,7 @@ struct Attempt {
 
 /// The failures of one range at one epoch.
 #[derive(Debug)]
-struct Series {
+struct FailureSeries {
     epoch: u64,
     count: u32,
     backoff: Backoff,
@@ -46,7 +46,7 @@ struct Series {
 #[derive(Debug, Default)]
 pub(super) struct FailedSplits {
     planned: BTreeMap<RangeId, Attempt>,
-    failed: BTreeMap<RangeId, Series>,
+    failed: BTreeMap<RangeId, FailureSeries>,
 }
 
 impl FailedSplits {
@@ -69,15 +69,17 @@ impl FailedSplits {
                 let mut backoff =
                     before.map_or(Backoff::new(PAUSE_MIN, PAUSE_MAX), |series| series.backoff);
                 let paused_until = now + backoff.advance();
-                self.failed
-                    .insert(id, Series { epoch: attempt.epoch, count, backoff, paused_until });
+                self.failed.insert(
+                    id,
+                    FailureSeries { epoch: attempt.epoch, count, backoff, paused_until },
+                );
             }
         }
     }
 
     /// Returns the failures of the ranges that have any.
     pub(super) fn by_range(&self, now: Duration) -> BTreeMap<RangeId, Failures> {
-        let failures = |series: &Series| Failures {
+        let failures = |series: &FailureSeries| Failures {
             count: series.count,
             is_paused: now < series.paused_until,
             is_overdue: false,

@@ -111,7 +111,7 @@ impl SplitStatus {
 
     /// Returns the child of `parent` if this replica has split and the map does not show that yet,
     /// with the time since that was first seen.
-    pub(crate) fn unpublished_half(&self, parent: &Hosted) -> Option<(RangeId, Duration)> {
+    pub(crate) fn unpublished_child(&self, parent: &Hosted) -> Option<(RangeId, Duration)> {
         let id = parent.group.range;
         let (child, epoch) = self.planned_child(id)?;
         if parent.range_config()?.epoch < epoch {
@@ -130,7 +130,7 @@ impl SplitStatus {
         });
         let hosted = self.context.registry.hosted();
         for parent in records.planned_splits().filter_map(|(id, _)| hosted.get(&id)) {
-            self.unpublished_half(parent);
+            self.unpublished_child(parent);
         }
     }
 

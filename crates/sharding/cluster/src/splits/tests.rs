@@ -18,7 +18,7 @@ use super::commands::record_request;
 use super::executor::empty_child;
 use super::failures::FailedSplits;
 use super::{view, writes};
-use crate::shared::cluster_view::{NodeReports, ROOM_UNKNOWN};
+use crate::shared::cluster_view::{FREE_BYTES_UNKNOWN, NodeReports};
 use crate::system_range::layout::{self, Records, may_publish};
 use crate::system_range::transaction::Transaction;
 use crate::system_range::transaction::tests::apply;
@@ -65,7 +65,7 @@ fn settings(records: &mut Records) -> &mut v1::Keyspace {
 }
 
 /// Returns the reports of three nodes, of which the first leads all ranges.
-fn heard(records: &Records) -> NodeReports {
+fn node_reports(records: &Records) -> NodeReports {
     let led = records.ranges.keys().map(|id| {
         let epoch = records.published(*id).unwrap().epoch;
         let split = Some(SplitReport { epoch, ..<_>::default() });
@@ -77,7 +77,7 @@ fn heard(records: &Records) -> NodeReports {
 }
 
 fn plan(records: &Records) -> SplitPlan {
-    view::plan(records, &heard(records), &BTreeSet::new(), &BTreeMap::new())
+    view::plan(records, &node_reports(records), &BTreeSet::new(), &BTreeMap::new())
 }
 
 fn request(records: &mut Records) {
@@ -280,24 +280,26 @@ fn split_waits_for_a_settled_keyspace_and_for_current_reports() {
     let wait = |change: fn(&mut Records, &mut NodeReports)| {
         let mut records = records();
         request(&mut records);
-        let mut heard = heard(&records);
-        change(&mut records, &mut heard);
-        let plan = view::plan(&records, &heard, &BTreeSet::new(), &BTreeMap::new());
+        let mut node_reports = node_reports(&records);
+        change(&mut records, &mut node_reports);
+        let plan = view::plan(&records, &node_reports, &BTreeSet::new(), &BTreeMap::new());
         let wait = plan.waiting.get(&PARENT).copied();
         assert_eq!(plan.splits == [(PARENT, SplitCause::Manual)], wait.is_none(), "{plan:?}");
         wait
     };
-    fn report(heard: &mut NodeReports, node: u64) -> &mut NodeReport {
-        heard.reports.get_mut(&NodeId(node)).unwrap()
+    fn report(node_reports: &mut NodeReports, node: u64) -> &mut NodeReport {
+        node_reports.reports.get_mut(&NodeId(node)).unwrap()
     }
     assert_eq!(wait(|_, _| ()), None);
     let unsettled = Some(SplitWait::KeyspaceIsUnsettled);
     assert_eq!(wait(|records, _| settings(records).suspended = true), unsettled);
     assert_eq!(wait(|records, _| keyspace(records).successor_id = 2), unsettled);
     assert_eq!(wait(|records, _| _ = records.unfilled.insert(PARENT)), Some(SplitWait::Unfilled));
-    let ahead = wait(|_, heard| report(heard, 1).led[0].split.as_mut().unwrap().epoch = 2);
+    let ahead =
+        wait(|_, node_reports| report(node_reports, 1).led[0].split.as_mut().unwrap().epoch = 2);
     assert_eq!(ahead, Some(SplitWait::NoReport));
-    let unmeasured = wait(|_, heard| report(heard, 3).room_bytes = ROOM_UNKNOWN);
+    let unmeasured =
+        wait(|_, node_reports| report(node_reports, 3).room_bytes = FREE_BYTES_UNKNOWN);
     assert_eq!(unmeasured, Some(SplitWait::Behind(NodeId(3))));
 }
 
@@ -327,8 +329,9 @@ fn pause_after_a_void_split_doubles_until_the_range_has_split() {
         apply(&mut records, &transaction);
         failed.observe(&records, now);
         now += Duration::from_secs(seconds);
-        let plan_at =
-            |now| view::plan(&records, &heard(&records), &BTreeSet::new(), &failed.by_range(now));
+        let plan_at = |now| {
+            view::plan(&records, &node_reports(&records), &BTreeSet::new(), &failed.by_range(now))
+        };
         let early = plan_at(now - Duration::from_millis(1));
         assert_eq!(early.waiting, [(PARENT, SplitWait::Failed(count))].into());
         assert_eq!(plan_at(now).splits, [(PARENT, SplitCause::Manual)]);

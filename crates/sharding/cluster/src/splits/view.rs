@@ -1,8 +1,8 @@
 //! Builds the input of [`plan_splits`], which decides which ranges (shards) are divided in two,
 //! because of their size, their load or an operator's request.
 //!
-//! There are two sources. `Records` is a copy of the cluster's metadata in range 0. `heard` has
-//! each node's report on its disk and on the ranges that it leads, and was gathered after that
+//! There are two sources. `Records` is a copy of the cluster's metadata in range 0. `node_reports`
+//! has each node's report on its disk and on the ranges that it leads, and was gathered after that
 //! copy.
 //!
 //! The two can disagree. For example, the copy has range 7 at *epoch* (split counter) 2, and its
@@ -22,7 +22,7 @@ use holdfast_wire::peer::v1::SplitReport;
 use holdfast_wire::system::v1::KeyspaceRecord;
 use holdfast_wire::v1;
 
-use crate::shared::cluster_view::{NodeReports, ROOM_UNKNOWN, cluster_view};
+use crate::shared::cluster_view::{FREE_BYTES_UNKNOWN, NodeReports, cluster_view};
 use crate::shared::splits::was_replaced;
 use crate::system_range::layout::Records;
 
@@ -30,15 +30,15 @@ use crate::system_range::layout::Records;
 /// they have recently split automatically. `failures` are the recent failed splits of each range.
 pub(super) fn plan(
     records: &Records,
-    heard: &NodeReports,
+    node_reports: &NodeReports,
     resting: &BTreeSet<u64>,
     failures: &BTreeMap<RangeId, Failures>,
 ) -> SplitPlan {
-    let Some(mut view) = cluster_view(records, heard) else { return SplitPlan::default() };
+    let Some(mut view) = cluster_view(records, node_reports) else { return SplitPlan::default() };
     let keyspaces = records.keyspaces.values();
     let mut keyspaces: BTreeMap<u64, Keyspace> =
         keyspaces.filter_map(|record| keyspace(&record.value, resting)).collect();
-    let leaders = heard.leaders();
+    let leaders = node_reports.leaders();
     for range in records.ranges.values().filter_map(|record| record.value.range.as_ref()) {
         let id = RangeId(range.id);
         let Some(keyspace) = keyspaces.get_mut(&range.keyspace_id) else { continue };
@@ -59,13 +59,13 @@ pub(super) fn plan(
             is_unfilled: records.unfilled.contains(&id),
             // Its replicas were found to differ.
             is_divergent: records.divergences.contains_key(&id),
-            report: current.map(|current| report(current, range, heard)),
+            report: current.map(|current| report(current, range, node_reports)),
             failures: failures.get(&id).copied().unwrap_or_default(),
         };
         keyspace.ranges.insert(id, candidate);
     }
     // The utilization of the least busy reactor of the cluster.
-    let idlest = heard.reports.values().filter_map(|report| report.idlest_busy_milli).min();
+    let idlest = node_reports.reports.values().filter_map(|report| report.idlest_busy_milli).min();
     plan_splits(&view, &keyspaces.into_values().collect::<Vec<_>>(), idlest)
 }
 
@@ -88,14 +88,17 @@ fn keyspace(record: &KeyspaceRecord, resting: &BTreeSet<u64>) -> Option<(u64, Ke
 
 /// Converts the report about `range`. The nodes that are `behind` have a voter that is disconnected
 /// or lags. A node whose disk space is unknown counts as one of them.
-fn report(report: &SplitReport, range: &v1::Range, heard: &NodeReports) -> Report {
+fn report(report: &SplitReport, range: &v1::Range, node_reports: &NodeReports) -> Report {
     let is_unknown = |node: &NodeId| {
-        heard.reports.get(node).is_none_or(|report| report.room_bytes == ROOM_UNKNOWN)
+        node_reports.reports.get(node).is_none_or(|report| report.room_bytes == FREE_BYTES_UNKNOWN)
     };
     let unknown = range.replicas.iter().map(|replica| NodeId(replica.node_id)).filter(is_unknown);
     // Whether the node has yet to count the range's data for the keyspace's quota.
     let is_counting = |node: &NodeId| {
-        heard.reports.get(node).is_some_and(|report| report.counting_range_ids.contains(&range.id))
+        node_reports
+            .reports
+            .get(node)
+            .is_some_and(|report| report.counting_range_ids.contains(&range.id))
     };
     Report {
         stored_bytes: report.stored_bytes,

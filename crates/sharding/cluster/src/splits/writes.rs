@@ -13,8 +13,7 @@
 //!    requests, and the split record is deleted.
 //!
 //! If the parent's membership changes before step 2, the split is *void*: it can never be applied.
-//! `condemn_child` then marks the child's replicas as removed, and `void` also deletes the split
-//! record.
+//! The child's replicas are then marked as removed.
 //!
 //! Each transaction is conditional on every record that it was derived from: `put`, `delete` and
 //! `require` take the revision that the record must still have, or 0 if it must be absent. So it is
@@ -29,7 +28,7 @@ use holdfast_wire::system::v1::split_record::Cause;
 use holdfast_wire::system::v1::{Cluster, RangeRecord, SplitRecord};
 use holdfast_wire::v1;
 
-use crate::shared::splits::{condemn_child, void, was_replaced};
+use crate::shared::splits::{mark_child_removed, void, was_replaced};
 use crate::system_range::layout::{self, Records};
 use crate::system_range::store::put_step;
 use crate::system_range::transaction::{Transaction, revision_of};
@@ -153,7 +152,7 @@ pub(super) fn end_void(records: &Records, parent: RangeId) -> Transaction {
         Some(known) => {
             let requested = SplitRecord { child: None, planned_on: 0, ..known.value.clone() };
             transaction.put(layout::split_key(parent), known.revision, &requested);
-            condemn_child(records, parent, &mut transaction);
+            mark_child_removed(records, parent, &mut transaction);
         }
         None => void(records, parent, &mut transaction),
     }
@@ -171,7 +170,7 @@ pub(super) fn delete_stale(records: &Records, parent: RangeId) -> Option<Transac
         Some(child) => {
             // While a keyspace is being dropped, the child may serve and has to be waited for.
             let is_gone = records.keyspace_with_id(child.keyspace_id).is_none();
-            condemn_child(records, parent, &mut transaction);
+            mark_child_removed(records, parent, &mut transaction);
             is_gone
         }
         None => {

@@ -27,7 +27,7 @@ use holdfast_wire::v1;
 use super::layout;
 
 /// The removal index of the replicas of a dropped keyspace, which is after every membership.
-const NEVER_AGAIN: LogIndex = LogIndex(u64::MAX);
+const REMOVED_BY_DROP: LogIndex = LogIndex(u64::MAX);
 
 pub(crate) fn node_state(record: &system::NodeRecord) -> NodeState {
     match record.state() {
@@ -39,7 +39,7 @@ pub(crate) fn node_state(record: &system::NodeRecord) -> NodeState {
 }
 
 pub(crate) fn replica(record: &system::ReplicaRecord) -> ReplicaRecord {
-    let removed_at = record.removed_at.map_or(NEVER_AGAIN, LogIndex);
+    let removed_at = record.removed_at.map_or(REMOVED_BY_DROP, LogIndex);
     ReplicaRecord {
         range: RangeId(record.range_id),
         node: NodeId(record.node_id),
@@ -58,7 +58,10 @@ pub(crate) fn replica_record(replica: &ReplicaRecord) -> system::ReplicaRecord {
         node_id: replica.node.0,
         state: state.into(),
         planned_on: replica.planned_on.map(|index| index.0),
-        removed_at: replica.removed_at.filter(|index| *index != NEVER_AGAIN).map(|index| index.0),
+        removed_at: replica
+            .removed_at
+            .filter(|index| *index != REMOVED_BY_DROP)
+            .map(|index| index.0),
         // The caller sets this if an operator has requested the move that adds the replica.
         is_pinned: false,
     }
@@ -196,7 +199,10 @@ mod tests {
             assert_eq!(replica(&record), founder);
         }
         record.state = replica_record::State::Removed.into();
-        assert_eq!(replica(&record), ReplicaRecord { removed_at: Some(NEVER_AGAIN), ..founder });
+        assert_eq!(
+            replica(&record),
+            ReplicaRecord { removed_at: Some(REMOVED_BY_DROP), ..founder }
+        );
     }
 
     #[test]

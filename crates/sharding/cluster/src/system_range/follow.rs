@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 
 use super::layout::{self, Records};
 use super::store::ACCESS_TIMEOUT;
-use super::{OTHERS_MAX, POLL, SystemRange};
+use super::{POLL, PROPAGATION_TIMEOUT, SystemRange};
 use crate::control::{ControlLoop, Trigger};
 use crate::deps::SystemDeps;
 use crate::own_node::OwnNode;
@@ -36,16 +36,15 @@ const BATCH_TIME_PER_RANGE: Duration = Duration::from_micros(200);
 /// Bound on that time, and so on the lag of the leaders in the map, which are only hints.
 const BATCH_TIME_MAX: Duration = Duration::from_millis(500);
 
-/// The only writer of this node's copies of range 0: the records, the map and the users. It is
-/// unrelated to a Raft follower.
-pub(crate) struct Follower {
+/// The only writer of this node's copies of range 0: the records, the map and the users.
+pub(crate) struct MetadataWatcher {
     deps: Arc<SystemDeps>,
     own: Arc<OwnNode>,
     system_range: Arc<SystemRange>,
     /// The users and their permissions.
     roles: Arc<Roles>,
     /// Whether the watch of range 0 is open.
-    is_following: AtomicBool,
+    is_watching: AtomicBool,
     /// Held while the copies of range 0 are replaced.
     publishing: Mutex<()>,
     /// Held by the one request that reads range 0 because the copy lacks something.
@@ -54,7 +53,7 @@ pub(crate) struct Follower {
     changed: Notify,
 }
 
-impl Follower {
+impl MetadataWatcher {
     pub(crate) fn new(
         deps: &Arc<SystemDeps>,
         own: &Arc<OwnNode>,
@@ -66,19 +65,19 @@ impl Follower {
             own: own.clone(),
             system_range: system_range.clone(),
             roles: roles.clone(),
-            is_following: AtomicBool::new(false),
+            is_watching: AtomicBool::new(false),
             publishing: Mutex::default(),
             catching_up: tokio::sync::Mutex::default(),
             changed: Notify::new(),
         }
     }
 
-    async fn follow_once(&self) -> Result<(), ApiError> {
+    async fn watch_once(&self) -> Result<(), ApiError> {
         let store = self.system_range.store()?;
         let deadline = Deadline::after(ACCESS_TIMEOUT);
         let mut records = store.records(ReadLevel::Follower, deadline).await?;
         self.publish(&records);
-        self.is_following.store(true, Ordering::Relaxed);
+        self.is_watching.store(true, Ordering::Relaxed);
         let mut changes = store.watch(Revision(records.revision + 1));
         while apply_batch(&mut records, &mut changes).await? {
             self.publish(&records);
@@ -127,7 +126,7 @@ impl Follower {
     }
 
     /// Refreshes the copy if range 0 is ahead of it. Cost and errors: as for
-    /// [`Follower::look_for_keyspace`].
+    /// [`MetadataWatcher::look_for_keyspace`].
     pub(crate) async fn catch_up(&self, deadline: Deadline) -> Result<(), ApiError> {
         let newest = self.system_range.store()?.newest_revision(deadline).await?;
         if self.deps.map.revision() >= newest {
@@ -183,7 +182,7 @@ impl Follower {
     }
 
     /// Replaces this node's copy of the map alone, unless it is newer than `map`.
-    pub(crate) fn take_map(&self, map: ClusterMap) {
+    pub(crate) fn install_map(&self, map: ClusterMap) {
         // The nodes that the transport gets must be those of the newest map, too.
         let _one_at_a_time = self.publishing.lock();
         self.deps.map.publish(map);
@@ -206,9 +205,9 @@ impl Follower {
     }
 
     /// Waits until the map of every connected node is as new as this node's, so that a client that
-    /// has created a keyspace finds it on every node. It waits at most [`OTHERS_MAX`] for slow
-    /// nodes.
-    pub(crate) async fn await_others(&self, deadline: Deadline) {
+    /// has created a keyspace finds it on every node. It waits at most [`PROPAGATION_TIMEOUT`] for
+    /// slow nodes.
+    pub(crate) async fn await_peer_maps(&self, deadline: Deadline) {
         let map = self.deps.map.load();
         let connected = self.deps.transport.connected();
         let others = connected.iter().filter_map(|node| map.nodes.get(node));
@@ -222,12 +221,12 @@ impl Follower {
             }
         });
         // A node that takes longer learns of the change later; that is not an error.
-        let _ = deadline.min(Deadline::after(OTHERS_MAX)).limit(join_all(seen)).await;
+        let _ = deadline.min(Deadline::after(PROPAGATION_TIMEOUT)).limit(join_all(seen)).await;
     }
 
     /// Whether the watch of range 0 is open.
-    pub(super) fn is_following(&self) -> bool {
-        self.is_following.load(Ordering::Relaxed)
+    pub(super) fn is_watching(&self) -> bool {
+        self.is_watching.load(Ordering::Relaxed)
     }
 
     /// Waits until the copy has changed since the last call. Only one task may wait. Cancel safe.
@@ -236,7 +235,7 @@ impl Follower {
     }
 }
 
-impl ControlLoop for Arc<Follower> {
+impl ControlLoop for Arc<MetadataWatcher> {
     fn first_trigger(&self) -> Trigger {
         Trigger::Now
     }
@@ -244,11 +243,11 @@ impl ControlLoop for Arc<Follower> {
     /// Follows range 0 until its watch ends.
     async fn step(&mut self) -> Trigger {
         if self.own.membership().is_some()
-            && let Err(error) = self.follow_once().await
+            && let Err(error) = self.watch_once().await
         {
             tracing::debug!(%error, "range 0 cannot be followed now");
         }
-        self.is_following.store(false, Ordering::Relaxed);
+        self.is_watching.store(false, Ordering::Relaxed);
         Trigger::After(RETRY)
     }
 }

@@ -190,7 +190,7 @@ pub(crate) struct Records {
 #[error("the system range (range 0) contains a record that this version cannot read: {0}")]
 pub(crate) struct Unreadable(String);
 
-enum Name<'a> {
+enum RecordKey<'a> {
     Cluster,
     Version,
     Lineage,
@@ -215,70 +215,70 @@ enum Name<'a> {
     Other,
 }
 
-fn name(key: &[u8]) -> Option<Name<'_>> {
+fn name(key: &[u8]) -> Option<RecordKey<'_>> {
     let key = std::str::from_utf8(key).ok()?;
     if key.as_bytes() == CLUSTER {
-        return Some(Name::Cluster);
+        return Some(RecordKey::Cluster);
     }
     if key.as_bytes() == VERSION {
-        return Some(Name::Version);
+        return Some(RecordKey::Version);
     }
     if key.as_bytes() == LINEAGE {
-        return Some(Name::Lineage);
+        return Some(RecordKey::Lineage);
     }
     if key.as_bytes() == TRAFFIC {
-        return Some(Name::Traffic);
+        return Some(RecordKey::Traffic);
     }
     if key.as_bytes() == LEADERS {
-        return Some(Name::Leaders);
+        return Some(RecordKey::Leaders);
     }
     if key.as_bytes() == AUTH {
-        return Some(Name::Auth);
+        return Some(RecordKey::Auth);
     }
     if let Some(name) = key.strip_prefix(USERS) {
-        return Some(Name::User(name));
+        return Some(RecordKey::User(name));
     }
     if let Some(name) = key.strip_prefix(ROLES) {
-        return Some(Name::Role(name));
+        return Some(RecordKey::Role(name));
     }
     if let Some(name) = key.strip_prefix(TENANTS) {
-        return Some(Name::Tenant(name));
+        return Some(RecordKey::Tenant(name));
     }
     if let Some(name) = key.strip_prefix(BACKUPS) {
-        return Some(Name::Backup(name));
+        return Some(RecordKey::Backup(name));
     }
     if let Some(name) = key.strip_prefix(BACKUP_RUNNERS) {
-        return Some(Name::BackupRunner(name));
+        return Some(RecordKey::BackupRunner(name));
     }
     let number = |text: &str| text.parse::<u64>().ok();
     if let Some(id) = key.strip_prefix(NODES) {
-        return number(id).map(Name::Node);
+        return number(id).map(RecordKey::Node);
     }
     if let Some(id) = key.strip_prefix(SUCCESSORS) {
-        return number(id).map(Name::Successor);
+        return number(id).map(RecordKey::Successor);
     }
     if let Some(name) = key.strip_prefix(KEYSPACES) {
-        return Some(Name::Keyspace(name));
+        return Some(RecordKey::Keyspace(name));
     }
     if let Some(id) = key.strip_prefix(RANGES) {
-        return number(id).map(|id| Name::Range(RangeId(id)));
+        return number(id).map(|id| RecordKey::Range(RangeId(id)));
     }
     if let Some(id) = key.strip_prefix(REPLICAS) {
-        return number(id).map(|id| Name::Replica(ReplicaId(id)));
+        return number(id).map(|id| RecordKey::Replica(ReplicaId(id)));
     }
     if let Some(id) = key.strip_prefix(UNFILLED) {
-        return number(id).map(|id| Name::Unfilled(RangeId(id)));
+        return number(id).map(|id| RecordKey::Unfilled(RangeId(id)));
     }
     if let Some(id) = key.strip_prefix(MOVES) {
-        return number(id).map(|id| Name::Move(RangeId(id)));
+        return number(id).map(|id| RecordKey::Move(RangeId(id)));
     }
     if let Some(id) = key.strip_prefix(SPLITS) {
-        return number(id).map(|id| Name::Split(RangeId(id)));
+        return number(id).map(|id| RecordKey::Split(RangeId(id)));
     }
     if let Some(id) = key.strip_prefix(DIVERGENCES) {
-        return number(id).map(|id| Name::Divergence(RangeId(id)));
+        return number(id).map(|id| RecordKey::Divergence(RangeId(id)));
     }
-    Some(Name::Other)
+    Some(RecordKey::Other)
 }
 
 fn decode<M: Message + Default>(key: &[u8], value: &[u8]) -> Result<M, Unreadable> {
@@ -308,62 +308,64 @@ impl Records {
             return Ok(());
         };
         match name {
-            Name::Cluster => self.cluster = Some(versioned(key, value, revision)?),
-            Name::Version => self.version = Some(versioned(key, value, revision)?),
-            Name::Lineage => self.lineage = Some(versioned(key, value, revision)?),
-            Name::Traffic => {
+            RecordKey::Cluster => self.cluster = Some(versioned(key, value, revision)?),
+            RecordKey::Version => self.version = Some(versioned(key, value, revision)?),
+            RecordKey::Lineage => self.lineage = Some(versioned(key, value, revision)?),
+            RecordKey::Traffic => {
                 let value = Arc::new(convert::traffic(&[&decode::<TrafficRecord>(key, value)?]));
                 self.traffic = Some(Versioned { value, revision });
             }
-            Name::Leaders => self.leaders = Some(versioned(key, value, revision)?),
-            Name::Auth => {
+            RecordKey::Leaders => self.leaders = Some(versioned(key, value, revision)?),
+            RecordKey::Auth => {
                 self.auth = Some(Versioned { value: Arc::new(decode(key, value)?), revision });
             }
-            Name::User(name) => self.user_records.set_user(name, Some(decode(key, value)?)),
-            Name::Role(name) => self.user_records.set_role(name, Some(decode(key, value)?)),
-            Name::Tenant(name) => self.user_records.set_tenant(name, Some(decode(key, value)?)),
-            Name::Backup(name) => {
+            RecordKey::User(name) => self.user_records.set_user(name, Some(decode(key, value)?)),
+            RecordKey::Role(name) => self.user_records.set_role(name, Some(decode(key, value)?)),
+            RecordKey::Tenant(name) => {
+                self.user_records.set_tenant(name, Some(decode(key, value)?))
+            }
+            RecordKey::Backup(name) => {
                 let value = decode(key, value)?;
                 self.backups.insert(name.to_owned(), Versioned { value, revision });
             }
-            Name::BackupRunner(name) => {
+            RecordKey::BackupRunner(name) => {
                 let value = decode(key, value)?;
                 self.backup_runners.insert(name.to_owned(), Versioned { value, revision });
             }
-            Name::Node(id) => {
+            RecordKey::Node(id) => {
                 self.nodes.insert(id, Versioned { value: decode(key, value)?, revision });
             }
-            Name::Successor(id) => {
+            RecordKey::Successor(id) => {
                 self.successors.insert(id, Versioned { value: decode(key, value)?, revision });
             }
-            Name::Keyspace(name) => {
+            RecordKey::Keyspace(name) => {
                 let value = decode(key, value)?;
                 self.keyspaces.insert(name.to_owned(), Versioned { value, revision });
             }
-            Name::Range(id) => {
+            RecordKey::Range(id) => {
                 self.ranges.insert(id, Versioned { value: decode(key, value)?, revision });
             }
-            Name::Replica(id) => {
+            RecordKey::Replica(id) => {
                 self.replicas.insert(id, Versioned { value: decode(key, value)?, revision });
             }
-            Name::Unfilled(id) => _ = self.unfilled.insert(id),
-            Name::Move(id) => {
+            RecordKey::Unfilled(id) => _ = self.unfilled.insert(id),
+            RecordKey::Move(id) => {
                 self.moves.insert(id, Versioned { value: decode(key, value)?, revision });
             }
-            Name::Split(id) => {
+            RecordKey::Split(id) => {
                 self.splits.insert(id, Versioned { value: decode(key, value)?, revision });
             }
-            Name::Divergence(id) => {
+            RecordKey::Divergence(id) => {
                 self.divergences.insert(id, Versioned { value: decode(key, value)?, revision });
             }
-            Name::Other => {}
+            RecordKey::Other => {}
         }
         Ok(())
     }
 
     /// Whether setting `key` to `value` would only replace one leader of a range by another.
     pub(super) fn is_election(&self, key: &[u8], value: &[u8]) -> bool {
-        let Some(Name::Range(id)) = name(key) else { return false };
+        let Some(RecordKey::Range(id)) = name(key) else { return false };
         let old = self.ranges.get(&id).and_then(|record| record.value.range.as_ref());
         let new = RangeRecord::decode(value).ok().and_then(|record| record.range);
         old.zip(new).is_some_and(|(old, new)| {
@@ -373,29 +375,29 @@ impl Records {
         })
     }
 
-    fn forget(&mut self, name: &Name<'_>) {
+    fn forget(&mut self, name: &RecordKey<'_>) {
         match name {
-            Name::Cluster => self.cluster = None,
-            Name::Version => self.version = None,
-            Name::Lineage => self.lineage = None,
-            Name::Traffic => self.traffic = None,
-            Name::Leaders => self.leaders = None,
-            Name::Auth => self.auth = None,
-            Name::User(name) => self.user_records.set_user(name, None),
-            Name::Role(name) => self.user_records.set_role(name, None),
-            Name::Tenant(name) => self.user_records.set_tenant(name, None),
-            Name::Backup(name) => drop(self.backups.remove(*name)),
-            Name::BackupRunner(name) => drop(self.backup_runners.remove(*name)),
-            Name::Node(id) => drop(self.nodes.remove(id)),
-            Name::Successor(id) => _ = self.successors.remove(id),
-            Name::Keyspace(name) => drop(self.keyspaces.remove(*name)),
-            Name::Range(id) => drop(self.ranges.remove(id)),
-            Name::Replica(id) => drop(self.replicas.remove(id)),
-            Name::Unfilled(id) => _ = self.unfilled.remove(id),
-            Name::Move(id) => drop(self.moves.remove(id)),
-            Name::Split(id) => drop(self.splits.remove(id)),
-            Name::Divergence(id) => drop(self.divergences.remove(id)),
-            Name::Other => {}
+            RecordKey::Cluster => self.cluster = None,
+            RecordKey::Version => self.version = None,
+            RecordKey::Lineage => self.lineage = None,
+            RecordKey::Traffic => self.traffic = None,
+            RecordKey::Leaders => self.leaders = None,
+            RecordKey::Auth => self.auth = None,
+            RecordKey::User(name) => self.user_records.set_user(name, None),
+            RecordKey::Role(name) => self.user_records.set_role(name, None),
+            RecordKey::Tenant(name) => self.user_records.set_tenant(name, None),
+            RecordKey::Backup(name) => drop(self.backups.remove(*name)),
+            RecordKey::BackupRunner(name) => drop(self.backup_runners.remove(*name)),
+            RecordKey::Node(id) => drop(self.nodes.remove(id)),
+            RecordKey::Successor(id) => _ = self.successors.remove(id),
+            RecordKey::Keyspace(name) => drop(self.keyspaces.remove(*name)),
+            RecordKey::Range(id) => drop(self.ranges.remove(id)),
+            RecordKey::Replica(id) => drop(self.replicas.remove(id)),
+            RecordKey::Unfilled(id) => _ = self.unfilled.remove(id),
+            RecordKey::Move(id) => drop(self.moves.remove(id)),
+            RecordKey::Split(id) => drop(self.splits.remove(id)),
+            RecordKey::Divergence(id) => drop(self.divergences.remove(id)),
+            RecordKey::Other => {}
         }
     }
 

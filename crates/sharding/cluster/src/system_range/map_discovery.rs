@@ -5,8 +5,8 @@
 //! requests. But each has a map that shows where the replicas are now.
 //!
 //! Range 0 is the shard that stores the cluster's metadata, including the *cluster map*, which
-//! lists all nodes, ranges and replicas. The `Follower` (unrelated to a Raft follower) keeps this
-//! node's map current by watching range 0. *Seeds* are the peer addresses in the configuration.
+//! lists all nodes, ranges and replicas. The `MetadataWatcher` keeps this node's map current by
+//! watching range 0. *Seeds* are the peer addresses in the configuration.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use futures_util::stream::{self, StreamExt};
 use holdfast_model::{ClusterMap, NodeId, Revision};
 use holdfast_wire::peer::v1::ReadMapRequest;
 
-use super::follow::Follower;
+use super::follow::MetadataWatcher;
 use crate::control::{ControlLoop, Trigger};
 use crate::deps::SystemDeps;
 use crate::own_node::{OwnNode, Phase};
@@ -32,7 +32,7 @@ const CONCURRENT_PROBES: usize = 64;
 pub(crate) struct MapDiscovery {
     deps: Arc<SystemDeps>,
     own: Arc<OwnNode>,
-    follower: Arc<Follower>,
+    metadata_watcher: Arc<MetadataWatcher>,
     /// The revision of the map at the previous step.
     last_revision: Option<Revision>,
 }
@@ -41,12 +41,12 @@ impl MapDiscovery {
     pub(crate) fn new(
         deps: &Arc<SystemDeps>,
         own: &Arc<OwnNode>,
-        follower: &Arc<Follower>,
+        metadata_watcher: &Arc<MetadataWatcher>,
     ) -> Self {
         Self {
             deps: deps.clone(),
             own: own.clone(),
-            follower: follower.clone(),
+            metadata_watcher: metadata_watcher.clone(),
             last_revision: None,
         }
     }
@@ -55,7 +55,7 @@ impl MapDiscovery {
         let own = self.deps.map.peek().revision.0;
         let reported = self.deps.transport.maps().into_iter().max();
         // No connected node has reported a map, or this node's watch of range 0 is not open.
-        let is_cut_off = reported.is_none() || !self.follower.is_following();
+        let is_cut_off = reported.is_none() || !self.metadata_watcher.is_watching();
         let is_newer = |(revision, _): &(u64, String)| *revision > own;
         let newest = match reported.filter(is_newer) {
             None if is_cut_off => self.probe_known_addresses().await.filter(is_newer),
@@ -72,7 +72,7 @@ impl MapDiscovery {
             return Err(format!("{address} belongs to cluster {}", map.cluster));
         }
         tracing::info!(address, revision, "adopted the cluster map of another node");
-        self.follower.take_map(map);
+        self.metadata_watcher.install_map(map);
         Ok(())
     }
 

@@ -40,11 +40,11 @@ use crate::own_node::OwnNode;
 /// Maximum number of attempts at a decision that conflicts with concurrent ones.
 pub(crate) const ATTEMPTS_MAX: usize = 16;
 /// The error after all attempts have conflicted.
-pub(crate) const BUSY: &str = "too many concurrent changes to the cluster; try again";
+pub(crate) const TOO_MANY_CONFLICTS: &str = "too many concurrent changes to the cluster; try again";
 /// Pause between two checks while a caller waits for a change.
 pub(crate) const POLL: Duration = Duration::from_millis(25);
 /// Longest wait for other nodes to learn of a change.
-pub(crate) const OTHERS_MAX: Duration = Duration::from_secs(2);
+pub(crate) const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Range 0, and this node's copy of it.
 pub(crate) struct SystemRange {

@@ -39,14 +39,14 @@ use crate::shared::Context;
 use crate::system_range::layout::{AUTH, Records};
 use crate::system_range::store::{at_revision, put_step};
 use crate::system_range::transaction::{Transaction, revision_of};
-use crate::system_range::{ATTEMPTS_MAX, BUSY, OTHERS_MAX, POLL};
+use crate::system_range::{ATTEMPTS_MAX, POLL, PROPAGATION_TIMEOUT, TOO_MANY_CONFLICTS};
 use crate::versions::{OLD_VERSION, USER_RECORDS, USERS};
 
 pub(crate) use confirmation::UserConfirmation;
 pub(crate) use migration::UserMigration;
 
 /// Longest time for which a starting node serves no clients because it may not know the users.
-const KNOWN_MAX: Duration = Duration::from_secs(5);
+const STARTUP_SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait for the watch of range 0 to deliver a change of the users, before all are read.
 const DELIVERY_MAX: Duration = Duration::from_millis(500);
 /// Maximum number of writes in a transaction that also compares one record.
@@ -54,7 +54,7 @@ const STEPS_MAX: usize = TRANSACTION_OPERATIONS_MAX - 1;
 
 /// Reads and changes the users of the cluster.
 /// In its `context`, `own` is this node's identity, `system_range` has this node's copy of range 0
-/// (`Records`), and `follower` keeps that copy current.
+/// (`Records`), and `metadata_watcher` keeps that copy current.
 pub struct Users {
     context: Arc<Context>,
 }
@@ -74,9 +74,9 @@ impl Users {
     /// cached *map* (the summary of range 0, with the flag `has_users`) might allow clients
     /// everything. It also cannot authenticate API keys and tokens before then.
     ///
-    /// `met` is the newest revision of a map that another node has reported.
-    pub async fn know_users(&self, met: u64) {
-        let is_current = || self.context.map.peek().revision.0 >= met;
+    /// `peer_map_revision` is the newest revision of a map that another node has reported.
+    pub async fn know_users(&self, peer_map_revision: u64) {
+        let is_current = || self.context.map.peek().revision.0 >= peer_map_revision;
         let is_open = !self.context.map.peek().has_users && is_current();
         if self.context.own.membership().is_none() || is_open {
             return;
@@ -86,7 +86,7 @@ impl Users {
                 holdfast_runtime::sleep(POLL).await;
             }
         };
-        if Deadline::after(KNOWN_MAX).limit(known).await.is_err() {
+        if Deadline::after(STARTUP_SYNC_TIMEOUT).limit(known).await.is_err() {
             tracing::warn!(
                 "cannot reach the system range (range 0), so this node may use outdated users and \
                  roles"
@@ -111,7 +111,7 @@ impl Users {
             holdfast_runtime::sleep(POLL.min(delivered.remaining())).await;
         }
         let records = store.records(ReadLevel::Linearizable, deadline).await?;
-        self.context.follower.publish(&records);
+        self.context.metadata_watcher.publish(&records);
         Ok(Arc::new(records))
     }
 
@@ -147,7 +147,7 @@ impl Users {
                 return Ok(());
             }
         }
-        Err(ApiError::FailedPrecondition(BUSY.into()))
+        Err(ApiError::FailedPrecondition(TOO_MANY_CONFLICTS.into()))
     }
 
     /// Makes a change that may affect any number of users, but gives no keyspace another owner. All
@@ -178,7 +178,7 @@ impl Users {
                 return Ok(());
             }
         }
-        Err(ApiError::FailedPrecondition(BUSY.into()))
+        Err(ApiError::FailedPrecondition(TOO_MANY_CONFLICTS.into()))
     }
 
     /// Stores `next` as separate records, in a cluster that has no users according to `records`.
@@ -250,7 +250,7 @@ impl Users {
         change.steps.extend(records.change_of_users(next, steps_max));
         let is_written = self.write_with_users(records, change, deadline).await?;
         if has_owners && !is_written {
-            self.context.follower.catch_up(deadline).await?;
+            self.context.metadata_watcher.catch_up(deadline).await?;
         }
         Ok(is_written)
     }
@@ -279,7 +279,7 @@ impl Users {
             }
         };
         // A node that takes longer learns of the change later; that is not an error.
-        let _ = deadline.min(Deadline::after(OTHERS_MAX)).limit(known).await;
-        self.context.follower.await_others(deadline).await;
+        let _ = deadline.min(Deadline::after(PROPAGATION_TIMEOUT)).limit(known).await;
+        self.context.metadata_watcher.await_peer_maps(deadline).await;
     }
 }

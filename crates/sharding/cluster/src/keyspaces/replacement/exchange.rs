@@ -68,7 +68,7 @@ fn renamed(record: &KeyspaceRecord, name: &str) -> KeyspaceRecord {
 #[cfg(test)]
 mod tests {
     use super::super::tests::{begin, records, request};
-    use super::super::{Progress, progress};
+    use super::super::{ReplacementState, progress};
     use super::*;
 
     fn keyspace<'a>(records: &'a mut Records, name: &str) -> &'a mut v1::Keyspace {
@@ -88,7 +88,7 @@ mod tests {
         keyspace(&mut records, "shop").suspended = true;
         assert!(begin(&mut records, &of(5)).unwrap_err().contains("has ID 3, not 5"));
         begin(&mut records, &of(3)).unwrap();
-        assert!(matches!(progress(&records, &of(3)), Ok(Progress::Done { .. })));
+        assert!(matches!(progress(&records, &of(3)), Ok(ReplacementState::Done { .. })));
         assert!(records.keyspaces["copy"].value.dropping);
         let new = keyspace(&mut records, "shop");
         assert!(new.id == 4 && new.name == "shop" && new.suspended && new.original_name.is_empty());

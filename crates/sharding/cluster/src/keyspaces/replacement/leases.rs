@@ -15,8 +15,8 @@
 //! keyspaces are suspended (reject all clients), so no lease gains a key after the comparison.
 //!
 //! In a `LeaseDigest`, `attached` is a hash of the lease's keys and locks, or 0 if it has none.
-//! `Commands` sends commands to the ranges (shards) of a keyspace. Its `order` is a fencing number:
-//! a range ignores a command with a lower one than it has seen.
+//! `RangeCommands` sends commands to the ranges (shards) of a keyspace. Its `order` is a fencing
+//! number: a range ignores a command with a lower one than it has seen.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -30,7 +30,7 @@ use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::KeyspaceRecord;
 
 use crate::keyspaces::dropping::id_of;
-use crate::keyspaces::ranges::{AT_ONCE, Commands, ranges_of};
+use crate::keyspaces::ranges::{CONCURRENT_REQUESTS, RangeCommands, ranges_of};
 use crate::system_range::store::ACCESS_TIMEOUT;
 
 /// Maximum number of leases of a keyspace that are compared. Each takes 24 bytes.
@@ -42,7 +42,7 @@ const ATTEMPTS_MAX: u32 = 4;
 
 /// Makes the leases of `successor` renewable whose holders lose nothing by the replacement.
 pub(super) async fn confirm(
-    commands: &Commands<'_>,
+    commands: &RangeCommands<'_>,
     successor: &KeyspaceRecord,
     replaced: &KeyspaceRecord,
 ) {
@@ -53,7 +53,7 @@ pub(super) async fn confirm(
 }
 
 async fn try_confirm(
-    commands: &Commands<'_>,
+    commands: &RangeCommands<'_>,
     successor: &KeyspaceRecord,
     replaced: &KeyspaceRecord,
 ) -> Result<(), ApiError> {
@@ -84,13 +84,14 @@ async fn try_confirm(
             confirmations.push(send(commands, range, confirm.into()));
         }
     }
-    let _: Vec<_> = stream::iter(confirmations).buffer_unordered(AT_ONCE).try_collect().await?;
+    let _: Vec<_> =
+        stream::iter(confirmations).buffer_unordered(CONCURRENT_REQUESTS).try_collect().await?;
     Ok(())
 }
 
 /// Returns all leases of a keyspace.
 async fn list(
-    commands: &Commands<'_>,
+    commands: &RangeCommands<'_>,
     keyspace: &KeyspaceRecord,
 ) -> Result<BTreeMap<RangeId, Vec<LeaseDigest>>, ApiError> {
     let count = AtomicUsize::new(0);
@@ -98,11 +99,11 @@ async fn list(
     for range in ranges_of(commands.records, keyspace)? {
         lists.push(list_range(commands, range, &count));
     }
-    stream::iter(lists).buffer_unordered(AT_ONCE).try_collect().await
+    stream::iter(lists).buffer_unordered(CONCURRENT_REQUESTS).try_collect().await
 }
 
 async fn list_range(
-    commands: &Commands<'_>,
+    commands: &RangeCommands<'_>,
     range: RangeId,
     count: &AtomicUsize,
 ) -> Result<(RangeId, Vec<LeaseDigest>), ApiError> {
@@ -122,7 +123,7 @@ async fn list_range(
 }
 
 async fn send(
-    commands: &Commands<'_>,
+    commands: &RangeCommands<'_>,
     range: RangeId,
     operation: Operation,
 ) -> Result<Outcome, ApiError> {

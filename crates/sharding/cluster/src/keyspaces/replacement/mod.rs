@@ -51,7 +51,7 @@ use super::{Keyspaces, described, ranges};
 use crate::system_range::layout::{self, Records, Versioned};
 use crate::system_range::store::{SystemStore, at_revision};
 use crate::system_range::transaction::Transaction;
-use crate::system_range::{ATTEMPTS_MAX, BUSY, POLL};
+use crate::system_range::{ATTEMPTS_MAX, POLL, TOO_MANY_CONFLICTS};
 
 pub(crate) use steps::cancel_replacement;
 
@@ -73,7 +73,7 @@ impl ReplacementProblems {
 
 /// The state of a request in range 0.
 #[derive(Debug, PartialEq)]
-enum Progress<'a> {
+enum ReplacementState<'a> {
     /// It has not begun, or was canceled.
     Absent {
         successor: &'a Versioned<KeyspaceRecord>,
@@ -93,23 +93,23 @@ impl Keyspaces {
         deadline: Deadline,
     ) -> Result<v1::ReplaceKeyspaceResponse, ApiError> {
         // Fails while this node's disk hangs, since its copy of range 0 then does not advance.
-        self.can_see_changes()?;
+        self.check_disk_responds()?;
         let begun_at = self.begin_replacement(request, deadline).await?;
         loop {
             let records = self.context.system_range.load();
             if records.revision >= begun_at {
                 match progress(&records, request) {
-                    Ok(Progress::Running) => {}
-                    Ok(Progress::Done { successor }) => {
+                    Ok(ReplacementState::Running) => {}
+                    Ok(ReplacementState::Done { successor }) => {
                         // Waits briefly until the maps of the connected nodes show the change.
-                        self.context.follower.await_others(deadline).await;
+                        self.context.metadata_watcher.await_peer_maps(deadline).await;
                         return Ok(response(&records, request, successor));
                     }
-                    Ok(Progress::Absent { .. }) if request.only_if_empty => {
+                    Ok(ReplacementState::Absent { .. }) if request.only_if_empty => {
                         return Err(not_empty(&request.name));
                     }
                     // Others have changed the keyspaces again since the replacement finished.
-                    Ok(Progress::Absent { .. }) | Err(_) => {
+                    Ok(ReplacementState::Absent { .. }) | Err(_) => {
                         let reason = format!(
                             "keyspace {:?} was changed by another request meanwhile; see `holdfast \
                              keyspace list`",
@@ -137,13 +137,13 @@ impl Keyspaces {
         let store = self.context.system_range.store()?;
         for _ in 0..ATTEMPTS_MAX {
             let records = self.context.system_range.current_records(true, deadline).await?;
-            let Progress::Absent { successor } = progress(&records, request)? else {
+            let ReplacementState::Absent { successor } = progress(&records, request)? else {
                 return Ok(records.revision);
             };
             // The successor must not belong to a tenant (a customer with its own CA), whose
             // credentials would be valid for the next keyspace of that name.
             let has_no_tenant = no_tenant(&records, &request.with, " --keep-data")?;
-            let mut transaction = beginning(&records, request, successor)?;
+            let mut transaction = start_transaction(&records, request, successor)?;
             transaction.compares.push(has_no_tenant);
             let checked = deadline.limit(check_ranges(&store, &records, request, &successor.value));
             checked.await.map_err(|_| ApiError::Deadline("checking the ranges".into()))??;
@@ -153,7 +153,7 @@ impl Keyspaces {
                 return Ok(revision);
             }
         }
-        Err(ApiError::FailedPrecondition(BUSY.into()))
+        Err(ApiError::FailedPrecondition(TOO_MANY_CONFLICTS.into()))
     }
 }
 
@@ -180,7 +180,7 @@ async fn check_ranges(
 }
 
 /// Refuses a change of a keyspace that takes part in a replacement.
-pub(super) fn check_settled(record: &KeyspaceRecord) -> Result<(), ApiError> {
+pub(super) fn check_not_in_replacement(record: &KeyspaceRecord) -> Result<(), ApiError> {
     if record.replacement.is_none() && record.successor_id == 0 {
         return Ok(());
     }
@@ -202,13 +202,13 @@ pub(super) fn check_unreserved(records: &Records, name: &str) -> Result<(), ApiE
 fn progress<'a>(
     records: &'a Records,
     request: &v1::ReplaceKeyspaceRequest,
-) -> Result<Progress<'a>, ApiError> {
+) -> Result<ReplacementState<'a>, ApiError> {
     let v1::ReplaceKeyspaceRequest { name, with, with_id, .. } = request;
     let usable = |name: &str| {
         records.keyspaces.get(name).filter(|known| !known.value.creating && !known.value.dropping)
     };
     if let Some(named) = usable(name).filter(|named| id_of(&named.value) == *with_id) {
-        return Ok(Progress::Done { successor: &named.value });
+        return Ok(ReplacementState::Done { successor: &named.value });
     }
     let successor = usable(with).ok_or_else(|| ApiError::UnknownKeyspace(with.clone()))?;
     let id = id_of(&successor.value);
@@ -222,19 +222,19 @@ fn progress<'a>(
             && (&running.name, running.only_if_empty) == (name, request.only_if_empty)
     };
     Ok(match successor.value.replacement.as_ref().is_some_and(is_same) {
-        true => Progress::Running,
-        false => Progress::Absent { successor },
+        true => ReplacementState::Running,
+        false => ReplacementState::Absent { successor },
     })
 }
 
 /// Returns the transaction that marks both keyspaces, if their records allow the replacement.
-fn beginning(
+fn start_transaction(
     records: &Records,
     request: &v1::ReplaceKeyspaceRequest,
     successor: &Versioned<KeyspaceRecord>,
 ) -> Result<Transaction, ApiError> {
     let v1::ReplaceKeyspaceRequest { name, with, .. } = request;
-    check_settled(&successor.value)?;
+    check_not_in_replacement(&successor.value)?;
     check_unreserved(records, name)?;
     if request.discard_id != 0 {
         return exchange::exchange(records, request, successor);
@@ -268,7 +268,7 @@ fn check_replaceable(
     replaced: &KeyspaceRecord,
     successor: &v1::Keyspace,
 ) -> Result<(), ApiError> {
-    check_settled(replaced)?;
+    check_not_in_replacement(replaced)?;
     let kind = |keyspace: &v1::Keyspace| match keyspace.kind() {
         v1::KeyspaceKind::Etcd => "an etcd",
         _ => "a native",
@@ -354,8 +354,9 @@ mod tests {
         request: &v1::ReplaceKeyspaceRequest,
     ) -> Result<(), String> {
         let found = progress(records, request).map_err(|error| error.to_string())?;
-        let Progress::Absent { successor } = found else { panic!("{found:?}") };
-        let begun = beginning(records, request, successor).map_err(|error| error.to_string())?;
+        let ReplacementState::Absent { successor } = found else { panic!("{found:?}") };
+        let begun =
+            start_transaction(records, request, successor).map_err(|error| error.to_string())?;
         apply(records, &begun);
         Ok(())
     }
@@ -364,7 +365,7 @@ mod tests {
     fn running_replacement_excludes_all_others_but_its_own_retry() {
         let mut records = records();
         begin(&mut records, &request("shop", "copy", 4)).unwrap();
-        assert_eq!(progress(&records, &request("shop", "copy", 4)), Ok(Progress::Running));
+        assert_eq!(progress(&records, &request("shop", "copy", 4)), Ok(ReplacementState::Running));
         for other in [
             request("shop", "more", 5),
             request("copy", "more", 5),
@@ -375,7 +376,8 @@ mod tests {
             let refusal = begin(&mut records, &other).unwrap_err();
             assert!(refusal.contains("in progress"), "{other:?}: {refusal}");
         }
-        let is_settled = |name: &str| check_settled(&records.keyspaces[name].value).is_ok();
+        let is_settled =
+            |name: &str| check_not_in_replacement(&records.keyspaces[name].value).is_ok();
         assert_eq!(["shop", "copy", "more"].map(is_settled), [false, false, true]);
     }
 

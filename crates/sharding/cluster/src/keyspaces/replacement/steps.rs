@@ -15,8 +15,8 @@
 //!
 //! The current step is stored in the successor's record in the system range (range 0), of which
 //! `Records` is a copy. The `KeyspaceReconciler`, a background task on that range's leader,
-//! executes it. `Commands` sends log commands to all ranges (shards) of a keyspace. A *recovery*
-//! rebuilds ranges that have lost their majority.
+//! executes it. `RangeCommands` sends log commands to all ranges (shards) of a keyspace. A
+//! *recovery* rebuilds ranges that have lost their majority.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ use holdfast_wire::system::v1::{KeyspaceRecord, KeyspaceReplacement};
 
 use super::leases;
 use crate::keyspaces::dropping::id_of;
-use crate::keyspaces::ranges::{Commands, kind_of};
+use crate::keyspaces::ranges::{RangeCommands, kind_of};
 use crate::keyspaces::reconciler::KeyspaceReconciler;
 use crate::system_range::layout::{self, Records, Versioned};
 use crate::system_range::store::ACCESS_TIMEOUT;
@@ -40,7 +40,7 @@ use crate::versions::STALE_LEASES;
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// A replacement with the records of its keyspaces, from one copy of range 0.
-struct Running<'a> {
+struct ActiveReplacement<'a> {
     records: &'a Records,
     plan: &'a KeyspaceReplacement,
     /// The name of the successor.
@@ -57,7 +57,7 @@ impl KeyspaceReconciler {
         records: &Records,
         with: &str,
     ) -> Result<(), ApiError> {
-        let Some(running) = Running::of(records, with) else { return Ok(()) };
+        let Some(running) = ActiveReplacement::of(records, with) else { return Ok(()) };
         let id = id_of(&running.successor.value);
         let Err(error) = self.take_replacement_step(&running).await else {
             self.problems.0.lock().remove(&id);
@@ -76,12 +76,12 @@ impl KeyspaceReconciler {
         Err(error)
     }
 
-    async fn take_replacement_step(&self, running: &Running<'_>) -> Result<(), ApiError> {
-        let Running { records, plan, successor, .. } = *running;
+    async fn take_replacement_step(&self, running: &ActiveReplacement<'_>) -> Result<(), ApiError> {
+        let ActiveReplacement { records, plan, successor, .. } = *running;
         let store = self.context.system_range.store()?;
         // `order` grows with each step, and a range ignores commands with a lower one than it has
         // seen. So a delayed command of an earlier step has no effect.
-        let commands = Commands { store: &store, records, order: successor.revision };
+        let commands = RangeCommands { store: &store, records, order: successor.revision };
         // Before the swap, check again that the replaced keyspace is suspended as planned.
         let swaps = plan.step() == Step::Resume && running.confirm_suspension(&commands).await?;
         let transaction = match plan.step() {
@@ -132,7 +132,7 @@ impl KeyspaceReconciler {
     /// Suspends a replaced keyspace some time after the swap, as only a seeded defect does.
     async fn suspend_late(
         &self,
-        commands: &Commands<'_>,
+        commands: &RangeCommands<'_>,
         replaced: &KeyspaceRecord,
     ) -> Result<(), ApiError> {
         holdfast_runtime::sleep(ACCESS_TIMEOUT).await;
@@ -143,11 +143,11 @@ impl KeyspaceReconciler {
 /// Returns the transaction that cancels the replacement in which the keyspace `with` is the
 /// successor; `None` if there is none, or it is canceled already.
 pub(crate) fn cancel_replacement(records: &Records, with: &str) -> Option<Transaction> {
-    let running = Running::of(records, with)?;
+    let running = ActiveReplacement::of(records, with)?;
     (running.plan.step() != Step::Cancel).then(|| running.with_step(Step::Cancel))
 }
 
-impl<'a> Running<'a> {
+impl<'a> ActiveReplacement<'a> {
     fn of(records: &'a Records, with: &'a str) -> Option<Self> {
         let successor = records.keyspaces.get(with)?;
         let plan = successor.value.replacement.as_ref()?;
@@ -163,7 +163,7 @@ impl<'a> Running<'a> {
     }
 
     /// Suspends both keyspaces and advances the successor. Returns the step that follows.
-    async fn suspend(&self, commands: &Commands<'_>) -> Result<Step, ApiError> {
+    async fn suspend(&self, commands: &RangeCommands<'_>) -> Result<Step, ApiError> {
         // The new range of an unfinished split would miss the commands. No further splits are
         // planned, because both records are marked as part of a replacement.
         let mut both = self.replaced.into_iter().chain([self.successor]);
@@ -193,7 +193,7 @@ impl<'a> Running<'a> {
 
     /// Suspends the replaced keyspace again, because a recovery after a lost majority may have
     /// undone that and raised its revisions. Returns false if it must be empty and no longer is.
-    async fn confirm_suspension(&self, commands: &Commands<'_>) -> Result<bool, ApiError> {
+    async fn confirm_suspension(&self, commands: &RangeCommands<'_>) -> Result<bool, ApiError> {
         let Some(replaced) = self.replaced.filter(|_| !defect!(SWAP_BEFORE_SUSPEND)) else {
             return Ok(true);
         };
@@ -278,12 +278,16 @@ mod tests {
     use holdfast_wire::v1;
 
     use super::super::tests::{begin, records, request};
-    use super::super::{Progress, progress};
+    use super::super::{ReplacementState, progress};
     use super::*;
     use crate::system_range::transaction::tests::apply;
 
-    fn take(records: &mut Records, with: &str, step: impl Fn(&Running<'_>) -> Transaction) {
-        let transaction = step(&Running::of(records, with).unwrap());
+    fn take(
+        records: &mut Records,
+        with: &str,
+        step: impl Fn(&ActiveReplacement<'_>) -> Transaction,
+    ) {
+        let transaction = step(&ActiveReplacement::of(records, with).unwrap());
         apply(records, &transaction);
     }
 
@@ -303,7 +307,7 @@ mod tests {
         take(&mut records, "copy", |running| running.swap());
         let expected = [("copy", 3, true), ("more", 5, false), ("shop", 4, false)];
         assert_eq!(shown(&records), expected.map(|(name, id, is)| (name.to_owned(), id, is)));
-        assert!(matches!(progress(&records, &request), Ok(Progress::Done { .. })));
+        assert!(matches!(progress(&records, &request), Ok(ReplacementState::Done { .. })));
         begin(&mut records, &super::super::tests::request("shop", "copy", 3)).unwrap();
     }
 

@@ -1,4 +1,4 @@
-//! Plans and mending for clusters whose range 0 disagrees with the remaining replicas.
+//! Plans and metadata repairs for clusters whose range 0 disagrees with the remaining replicas.
 
 mod backups;
 mod splits;
@@ -19,7 +19,7 @@ use holdfast_wire::v1::{self, RecoveryAction};
 use prost::Message;
 
 use super::inventory::Inventory;
-use super::mend::{Mending, cancellation, last_transaction, remaining_problems};
+use super::mend::{MetadataRepair, cancellation, last_transaction, remaining_problems};
 use super::plan::{check_survivors, is_worse, plan};
 use super::surveys::Surveys;
 use crate::system_range::layout::{self, Records, system_keyspace};
@@ -105,7 +105,7 @@ impl Scene {
         Ok(plan(&self.records, &surveys, &Inventory::of(&self.records, &surveys)?))
     }
 
-    /// Forces every range of the plan, and mends range 0. Returns the warnings.
+    /// Forces every range of the plan, and repairs range 0. Returns the warnings.
     fn recover(&mut self) -> Vec<String> {
         let held: Vec<u64> = self.plan().unwrap().ranges.iter().map(|one| one.range_id).collect();
         for replica in self.node.replicas.iter_mut().filter(|one| held.contains(&one.range_id)) {
@@ -123,7 +123,7 @@ impl Scene {
         let mut warnings = Vec::new();
         for _ in 0..20 {
             let inventory = Inventory::of(&self.records, &surveys).unwrap();
-            let mending = Mending::new(&self.records, &surveys, &inventory);
+            let mending = MetadataRepair::new(&self.records, &surveys, &inventory);
             warnings.extend(mending.warnings.clone());
             let Some(transaction) = mending.next_transaction() else { return warnings };
             assert!(transaction.compares.len() + transaction.steps.len() <= 126);
