@@ -8,8 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::format::{
-    Key, KeyId, MANIFEST, MANIFEST_BYTES_MAX, Manifest, Objects, Opened, Summary, VERIFIED_SUFFIX,
-    backup_time_ms, format_time, is_cluster_name,
+    Key, KeyId, MANIFEST, MANIFEST_BYTES_MAX, Manifest, ManifestReader, Objects, Summary,
+    VERIFIED_SUFFIX, backup_time_ms, format_time, is_cluster_name,
 };
 use crate::store::Store;
 use crate::{Error, Result};
@@ -135,11 +135,11 @@ impl Archive {
             let manifest = Manifest::decode(&content, &self.keys, &object)?;
             (manifest.summary, manifest.key_id)
         } else {
-            let end = Opened::new(&content, &self.keys, &object)?.summary_end()?;
+            let end = ManifestReader::new(&content, &self.keys, &object)?.summary_end()?;
             if end > content.len() {
                 content = self.store.get(&name, 0..end as u64).await?;
             }
-            let opened = Opened::new(&content, &self.keys, &object)?;
+            let opened = ManifestReader::new(&content, &self.keys, &object)?;
             (opened.summary()?.0, opened.key_id)
         };
         check_identity(&summary, cluster, id, &object)?;

@@ -80,7 +80,7 @@ pub struct Moment<'a> {
 }
 
 /// All that is needed to read one keyspace as of one cut.
-pub struct Resolved {
+pub struct KeyspaceLayers {
     /// The ID, name and settings of the keyspace in the last layer.
     pub settings: Keyspace,
     /// The time of the cut.
@@ -217,7 +217,7 @@ impl Catalog {
     }
 
     /// Returns the backups by the ID of their chain, oldest first. A chain can be broken; see
-    /// [`Catalog::lineage`].
+    /// [`Catalog::chain_up_to`].
     pub fn chains(&self) -> BTreeMap<&str, Vec<&Backup>> {
         let mut chains = BTreeMap::<&str, Vec<&Backup>>::new();
         for backup in &self.backups {
@@ -254,7 +254,9 @@ impl Catalog {
         for backup in &self.backups {
             moments.extend(backup.summary.cuts.iter().map(|cut| Moment { backup, cut }));
         }
-        moments.sort_by_key(|moment| (moment.cut.wall_ms, moment.backup.summary.is_full()));
+        moments.sort_by_key(|backup_cut| {
+            (backup_cut.cut.wall_ms, backup_cut.backup.summary.is_full())
+        });
         moments
     }
 
@@ -276,13 +278,17 @@ impl Catalog {
         Ok(manifest)
     }
 
-    /// Finds the base and the increments of a keyspace of `moment`.
+    /// Finds the base and the increments of a keyspace of `backup_cut`.
     ///
     /// # Errors
     /// [`Error::Invalid`] if the cut does not have the keyspace. Otherwise a manifest that is
     /// needed is missing, cannot be read, or does not continue the previous one.
-    pub async fn resolve(&self, moment: Moment<'_>, keyspace_id: u64) -> Result<Resolved> {
-        let (id, wall_ms) = (&moment.backup.summary.id, moment.cut.wall_ms);
+    pub async fn resolve(
+        &self,
+        backup_cut: Moment<'_>,
+        keyspace_id: u64,
+    ) -> Result<KeyspaceLayers> {
+        let (id, wall_ms) = (&backup_cut.backup.summary.id, backup_cut.cut.wall_ms);
         let last = self.manifest(id).await?;
         let found = last.keyspace(keyspace_id);
         let found = found.and_then(|found| Some((found.settings.clone(), found.points(wall_ms)?)));
@@ -306,7 +312,7 @@ impl Catalog {
                 return Err(Error::corrupt(self.manifest_location(&layer.backup), problem));
             }
         }
-        Ok(Resolved { settings, wall_ms, points, layers })
+        Ok(KeyspaceLayers { settings, wall_ms, points, layers })
     }
 
     async fn layer(&self, backup: &Summary, keyspace_id: u64) -> Result<Layer> {
@@ -348,14 +354,14 @@ impl Catalog {
 
 impl Backup {
     /// Returns the backup's own cut.
-    pub fn moment(&self) -> Moment<'_> {
+    pub fn own_cut(&self) -> Moment<'_> {
         Moment { backup: self, cut: self.summary.cuts.last().expect("a manifest has a cut") }
     }
 }
 
 impl<'a> Moment<'a> {
     /// Returns whether this is the backup's own cut, and not one between two backups.
-    pub fn is_backup(&self) -> bool {
+    pub fn is_own_cut(&self) -> bool {
         self.cut.wall_ms == self.backup.summary.wall_ms()
     }
 
@@ -368,7 +374,7 @@ impl<'a> Moment<'a> {
     /// Returns the keyspaces that can be restored to this cut.
     pub fn keyspaces(&self) -> Vec<&'a KeyspaceSummary> {
         let keyspaces = self.backup.summary.keyspaces.iter();
-        let keyspaces = keyspaces.filter(|keyspace| self.is_backup() || !keyspace.is_base);
+        let keyspaces = keyspaces.filter(|keyspace| self.is_own_cut() || !keyspace.is_base);
         keyspaces.filter(|keyspace| !self.cut.lacking_ids.contains(&keyspace.id)).collect()
     }
 

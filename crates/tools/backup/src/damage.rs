@@ -31,14 +31,14 @@ impl Catalog {
     /// # Errors
     /// The store cannot be written.
     pub async fn record_damage(&self, error: &Error) -> Result<()> {
-        match self.culprit(error).filter(|_| error.is_damage()) {
+        match self.faulty_backup(error).filter(|_| error.is_damage()) {
             Some(id) => self.mark_damaged(id, error).await,
             None => Ok(()),
         }
     }
 
     /// Returns the ID of the backup that contains the object which `error` refers to.
-    pub(crate) fn culprit(&self, error: &Error) -> Option<&str> {
+    pub(crate) fn faulty_backup(&self, error: &Error) -> Option<&str> {
         let (Error::Corrupt { object, .. }
         | Error::WrongKey { object, .. }
         | Error::TooNew { object, .. }

@@ -34,13 +34,13 @@ pub mod store;
 pub mod tenants;
 #[cfg(test)]
 mod test_chain;
+mod time_spec;
 pub mod undelete;
 pub mod verdict;
 pub mod verify;
-mod when;
 
 pub use archive::Archive;
 pub use digest::Digest;
 pub use error::{Error, Result};
 pub use snapshot::{Entries, Entry, Snapshot};
-pub use when::When;
+pub use time_spec::TimeSpec;

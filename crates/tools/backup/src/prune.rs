@@ -40,7 +40,7 @@ const DELETES_IN_FLIGHT: usize = 16;
 /// The reason for keeping an expired chain if no newer full backup could be read back.
 const HELD_BACK: &str = "no sound successor";
 
-/// The chains and objects that [`carry_out`] deletes, and the chains that it keeps.
+/// The chains and objects that [`execute_plan`] deletes, and the chains that it keeps.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     /// The chains, oldest first.
@@ -181,12 +181,12 @@ pub async fn carry_out(catalog: &Catalog, plan: &Plan) -> Result<()> {
 struct Verifier<'a> {
     catalog: &'a Catalog,
     now_ms: u64,
-    states: BTreeMap<&'a str, State>,
+    states: BTreeMap<&'a str, BackupHealth>,
     faults: Vec<Fault>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
+enum BackupHealth {
     Sound,
     Damaged,
     /// Its objects exist, but the store refuses to read them, as after a lifecycle rule.
@@ -210,9 +210,9 @@ impl<'a> Verifier<'a> {
             let (ids, names): (BTreeSet<_>, BTreeSet<_>) = had.map(|it| (it.id, &*it.name)).unzip();
             let has_all = |one: &&Backup| {
                 // A keyspace may have been renamed since.
-                let lacks_id = one.moment().cut.lacking_ids.iter().any(|id| ids.contains(id));
+                let lacks_id = one.own_cut().cut.lacking_ids.iter().any(|id| ids.contains(id));
                 let is_wanted = |name: &str| lacks_id || names.contains(name);
-                verdict::State::of(one.moment()).own_gaps(&is_wanted).gaps.is_empty()
+                verdict::ResultState::of(one.own_cut()).own_gaps(&is_wanted).gaps.is_empty()
             };
             successors.retain(has_all);
             chain.kept_because = if backups[0].summary.is_salvage {
@@ -236,12 +236,12 @@ impl<'a> Verifier<'a> {
         successors: &[&'a Backup],
         newer: &[&'a Backup],
     ) -> Result<bool> {
-        Ok(self.any(successors, State::Sound).await?
-            || (self.any(successors, State::Archived).await?
-                && self.any(newer, State::Sound).await?))
+        Ok(self.any(successors, BackupHealth::Sound).await?
+            || (self.any(successors, BackupHealth::Archived).await?
+                && self.any(newer, BackupHealth::Sound).await?))
     }
 
-    async fn any(&mut self, backups: &[&'a Backup], wanted: State) -> Result<bool> {
+    async fn any(&mut self, backups: &[&'a Backup], wanted: BackupHealth) -> Result<bool> {
         for backup in backups {
             let id = backup.summary.id.as_str();
             if !self.states.contains_key(id) {
@@ -255,19 +255,22 @@ impl<'a> Verifier<'a> {
         Ok(false)
     }
 
-    async fn read_back(&mut self, id: &str) -> Result<State> {
+    async fn read_back(&mut self, id: &str) -> Result<BackupHealth> {
         let mut report = verify(self.catalog, &[id], Depth::Quick, &()).await?;
         // `defect!` is true only if a test enables the seeded bug: older backups are pruned without
         // reading this one.
         if report.faults.is_empty() && !defect!(DAMAGE_FORGOTTEN) {
             report = match verify(self.catalog, &[id], Depth::Complete, &()).await {
-                Err(Error::Store(StoreError::Archived { .. })) => return Ok(State::Archived),
+                Err(Error::Store(StoreError::Archived { .. })) => {
+                    return Ok(BackupHealth::Archived);
+                }
                 report => report?,
             };
         }
         // A store that is full must still be pruned.
         let _ = record_verdicts(self.catalog, &report, Some(self.now_ms)).await;
-        let state = if report.faults.is_empty() { State::Sound } else { State::Damaged };
+        let state =
+            if report.faults.is_empty() { BackupHealth::Sound } else { BackupHealth::Damaged };
         self.faults.extend(report.faults);
         Ok(state)
     }

@@ -8,7 +8,7 @@
 //! 3. The plan lists that backup as the source from which range 5 is *filled* (imported).
 //!
 //! With `Preference::Survivors`, the range stays at 80. The lost revisions 81 to 95 are then a
-//! *gap*: missing or outdated data, which the plan's `Verdict` reports to the operator.
+//! *gap*: missing or outdated data, which the plan's `GapReport` reports to the operator.
 //!
 //! The `Catalog` lists the backups in the store. Range 0 holds the users and keyspace settings.
 //!
@@ -30,7 +30,7 @@ use crate::catalog::{Backup, Catalog};
 use crate::format::{KeyspaceSummary, format_time};
 use crate::merge::overlap;
 use crate::restore::RangeSource;
-use crate::verdict::{Evidence, Gap, KeyspaceState, Kind, State, Verdict, judge};
+use crate::verdict::{Gap, GapReport, KeyspaceState, Kind, KnownBackups, ResultState, find_gaps};
 use crate::{Error, Result, Snapshot};
 
 /// The plan of a recovery, with what the store contributes.
@@ -43,7 +43,7 @@ pub struct Plan {
     /// Whether the store is newer than a survivor, for the ranges of which that is known.
     pub is_newer: BTreeMap<RangeId, bool>,
     /// The data that is lost, or that is or may be newer in a store.
-    pub verdict: Verdict,
+    pub verdict: GapReport,
     /// The time of the backup from which range 0 gets its users and settings. It is set only if
     /// that backup is newer than the surviving range 0.
     pub system_backup_ms: Option<u64>,
@@ -170,8 +170,9 @@ pub async fn plan(
         catalog.has_schedule(&one.name) || one.last.as_ref().map(|it| it.cut_wall_ms) > kept_ms
     });
     let (at_ms, schedules) = (Some(u64::MAX), &schedules);
-    let evidence = Evidence { catalog, at_ms, is_wanted: &|_| true, prefix: b"", schedules };
-    plan.verdict = judge(&state, &evidence).await;
+    let known_backups =
+        KnownBackups { catalog, at_ms, is_wanted: &|_| true, prefix: b"", schedules };
+    plan.verdict = find_gaps(&state, &known_backups).await;
     plan.dropped = dropped(catalog, &map, state.system_revision);
     plan.compare_survivors(planner.offer.system_revision > state.system_revision);
     Ok(plan)
@@ -179,7 +180,7 @@ pub async fn plan(
 
 impl Plan {
     /// Returns the state after the recovery, given the backups that the cluster was offered.
-    fn state(&self, map: &MapResponse, offer: &RecoveryBackups) -> State {
+    fn state(&self, map: &MapResponse, offer: &RecoveryBackups) -> ResultState {
         let cluster = &self.cluster;
         let mut keyspaces: BTreeMap<u64, Keyspace> =
             map.keyspaces.iter().map(|known| (known.id, known.clone())).collect();
@@ -197,7 +198,8 @@ impl Plan {
         let held = |settings| KeyspaceState { settings, prefix: <_>::default(), spans: Vec::new() };
         let mut keyspaces: BTreeMap<_, _> =
             keyspaces.into_iter().map(|(id, it)| (id, held(it))).collect();
-        let mut state = State { system_revision: u64::MAX, is_whole: true, ..State::default() };
+        let mut state =
+            ResultState { system_revision: u64::MAX, is_whole: true, ..ResultState::default() };
         for range in &cluster.ranges {
             let id = range.keyspace_id.0;
             let kept = range.survivor.map_or(0, |survivor| survivor.revision.0);
@@ -257,7 +259,7 @@ fn dropped(catalog: &Catalog, map: &MapResponse, system_revision: u64) -> Vec<St
     let newest = newest.filter(|newest| newest.summary.system_revision > system_revision);
     let is_dropped = |one: &&Keyspace| {
         newest.is_some_and(|newest| {
-            !newest.moment().cut.lacking_ids.contains(&one.id)
+            !newest.own_cut().cut.lacking_ids.contains(&one.id)
                 && newest.summary.keyspaces.iter().all(|it| it.id != one.id && it.name != one.name)
         })
     };
@@ -335,9 +337,9 @@ impl Planner<'_> {
         let newest = &backups.first()?.summary;
         self.offer.system_revision = newest.system_revision;
         let is_used = self.preference == Preference::Newest;
-        backups.retain(|backup| is_used && backup.summary.setbacks == newest.setbacks);
+        backups.retain(|backup| is_used && backup.summary.rollbacks == newest.rollbacks);
         for (backup, saved) in newest_keyspaces(&backups) {
-            match Snapshot::open(catalog, backup.moment(), saved.id).await {
+            match Snapshot::open(catalog, backup.own_cut(), saved.id).await {
                 Ok(snapshot) if snapshot.settings().suspended => {}
                 Ok(snapshot) => self.offer.keyspaces.push(BackedUpKeyspace {
                     keyspace: Some(Keyspace {
@@ -432,7 +434,7 @@ fn newest_keyspaces<'a>(backups: &[&'a Backup]) -> Vec<(&'a Backup, &'a Keyspace
             }
         }
         let is_whole = summary.scope.keyspaces.is_empty() && !summary.is_salvage;
-        lacking = lacking.or(is_whole.then_some(&backup.moment().cut.lacking_ids));
+        lacking = lacking.or(is_whole.then_some(&backup.own_cut().cut.lacking_ids));
     }
     found
 }

@@ -5,7 +5,7 @@
 //! * A *range* is a shard. Its *span* is the interval of key hashes (on the *ring*) that it owns.
 //! * A *cut* is a consistent state that can be restored: one *point* (revision and clock) for each
 //!   span. A backup records the cut at which it was taken, and any since the previous backup. A
-//!   [`Moment`] is a cut together with the backup that records it.
+//!   [`BackupCut`] is a cut together with the backup that records it.
 //! * The keys are merged from *layers*: a full backup and its increments.
 //! * A *salvage* is a backup taken without a quorum, which can lack spans.
 
@@ -17,7 +17,7 @@ use holdfast_model::Span;
 use holdfast_model::limits::RANGES_PER_KEYSPACE_MAX;
 use holdfast_wire::v1::{KeyVersion, Keyspace, SavedAuthRecord};
 
-use crate::catalog::{Catalog, Layer, Moment, Resolved};
+use crate::catalog::{Catalog, KeyspaceLayers, Layer, Moment};
 use crate::format::{FRAME_BYTES, RunReader, SpanPoint};
 use crate::merge::{self, FRAMES_BYTES_MAX, LeaseMerge, MERGES_MAX, MemoryBudget, Merge, Merged};
 use crate::splice::splice;
@@ -29,7 +29,7 @@ use crate::{Digest, Error, Result};
 /// A key is *live* if it exists at the cut and has not expired by then.
 pub struct Snapshot {
     /// The settings, points and layers of the keyspace.
-    resolved: Resolved,
+    resolved: KeyspaceLayers,
     prefix: Bytes,
     /// The number of layers, counted from the newest, whose leases are read. A backup lists only
     /// the leases at its own cut, so a cut between two backups needs both.
@@ -55,21 +55,21 @@ pub struct Entries<'a> {
 }
 
 impl Snapshot {
-    /// Opens a keyspace of `moment`. Cost: one request for each backup that it needs.
+    /// Opens a keyspace of `backup_cut`. Cost: one request for each backup that it needs.
     ///
     /// # Errors
     /// As for [`Catalog::resolve`].
-    pub async fn open(catalog: &Catalog, moment: Moment<'_>, keyspace_id: u64) -> Result<Self> {
-        let mut resolved = catalog.resolve(moment, keyspace_id).await?;
+    pub async fn open(catalog: &Catalog, backup_cut: Moment<'_>, keyspace_id: u64) -> Result<Self> {
+        let mut resolved = catalog.resolve(backup_cut, keyspace_id).await?;
         // The clock of a replica without a leader does not advance, which must not prolong TTLs.
-        for point in resolved.points.iter_mut().filter(|_| moment.backup.summary.is_salvage) {
+        for point in resolved.points.iter_mut().filter(|_| backup_cut.backup.summary.is_salvage) {
             point.clock_ms = point.clock_ms.max(resolved.wall_ms);
         }
         let widest = resolved.points.iter().map(|point| point.span.width()).max();
         Ok(Self {
             resolved,
             prefix: Bytes::new(),
-            lease_layers: if moment.is_backup() { 1 } else { 2 },
+            lease_layers: if backup_cut.is_own_cut() { 1 } else { 2 },
             width_max: widest.unwrap_or(Span::ALL.width()),
         })
     }
@@ -77,7 +77,8 @@ impl Snapshot {
     /// Combines `sources`: each span of `parts` is taken from the source with the given index.
     pub(crate) fn spliced(sources: Vec<Self>, parts: &[(Span, usize)]) -> Self {
         let widest = parts.iter().map(|part| sources[part.1].width_max).max();
-        let sources: Vec<Resolved> = sources.into_iter().map(|source| source.resolved).collect();
+        let sources: Vec<KeyspaceLayers> =
+            sources.into_iter().map(|source| source.resolved).collect();
         Self {
             resolved: splice(&sources, parts),
             prefix: Bytes::new(),
@@ -103,7 +104,7 @@ impl Snapshot {
         let (mut below, mut above) = (None, None);
         let salvages = catalog.backups().iter().rev().filter(|one| one.summary.is_salvage);
         for backup in catalog.newest_first().into_iter().chain(salvages) {
-            let Some(found) = backup.moment().keyspace(name) else { continue };
+            let Some(found) = backup.own_cut().keyspace(name) else { continue };
             if !prefix.starts_with(&backup.summary.scope.prefix) {
                 continue;
             }
@@ -125,7 +126,7 @@ impl Snapshot {
                     |points: Vec<SpanPoint>| points.iter().all(|p| p.revision >= revision);
                 let mut cuts = backup.summary.cuts.iter();
                 let cut = cuts.find(|cut| keyspace.points(cut.wall_ms).is_some_and(reaches));
-                return Ok(cut.map_or(backup.moment(), |cut| Moment { backup, cut }));
+                return Ok(cut.map_or(backup.own_cut(), |cut| Moment { backup, cut }));
             }
         }
         if let Some(unreadable) = catalog.unreadable().last() {
@@ -420,8 +421,9 @@ mod tests {
         }
         let catalog = chain.catalog().await;
         for revision in 4..=13 {
-            let moment = Snapshot::find_revision(&catalog, "shop", b"", revision).await.unwrap();
-            let snapshot = Snapshot::open(&catalog, moment, KEYSPACE_ID).await.unwrap();
+            let backup_cut =
+                Snapshot::find_revision(&catalog, "shop", b"", revision).await.unwrap();
+            let snapshot = Snapshot::open(&catalog, backup_cut, KEYSPACE_ID).await.unwrap();
             let found = read(&snapshot.at_revision(revision)).await;
             assert_eq!(found[&b"key"[..]].0.value, revision.to_string());
         }

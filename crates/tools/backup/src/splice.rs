@@ -7,7 +7,7 @@
 //! them at 60 and 70. The result takes A from the salvage and B from the regular backup, and
 //! advances the clock of B by five minutes, so that its TTLs have kept running.
 //!
-//! A state (`Resolved`) consists of:
+//! A state (`KeyspaceLayers`) consists of:
 //! * `layers`: the keyspace's data in a full backup, and in each incremental backup after it;
 //! * `points`: for each span, the revision to restore, and the time by which its TTLs expire.
 //!
@@ -16,13 +16,13 @@
 
 use holdfast_model::Span;
 
-use crate::catalog::{Layer, Resolved};
+use crate::catalog::{KeyspaceLayers, Layer};
 use crate::format::{Run, SpanBackup, SpanPoint};
 use crate::merge::{overlap, overlapping};
 
 /// Returns the combined state. Each span of `parts` is taken from the source with the given index.
 /// The spans cover the ring in order. The settings are those of the last source.
-pub(crate) fn splice(sources: &[Resolved], parts: &[(Span, usize)]) -> Resolved {
+pub(crate) fn splice(sources: &[KeyspaceLayers], parts: &[(Span, usize)]) -> KeyspaceLayers {
     let wall_ms = parts.iter().map(|part| sources[part.1].wall_ms).max().unwrap_or_default();
     let mut points = Vec::new();
     for &(part, index) in parts {
@@ -33,7 +33,7 @@ pub(crate) fn splice(sources: &[Resolved], parts: &[(Span, usize)]) -> Resolved 
             Some(SpanPoint { span: overlap(point.span, part)?, clock_ms, ..*point })
         }));
     }
-    let mut used: Vec<(usize, &Resolved)> = sources.iter().enumerate().collect();
+    let mut used: Vec<(usize, &KeyspaceLayers)> = sources.iter().enumerate().collect();
     used.retain(|(index, _)| parts.iter().any(|part| part.1 == *index));
     // Only the last layer may have versions later than the restored time, and only an increment has
     // such versions.
@@ -45,7 +45,7 @@ pub(crate) fn splice(sources: &[Resolved], parts: &[(Span, usize)]) -> Resolved 
         }
     }
     let settings = sources.last().expect("there is a source").settings.clone();
-    Resolved { settings, wall_ms, points, layers }
+    KeyspaceLayers { settings, wall_ms, points, layers }
 }
 
 /// Returns a layer that is empty outside the parts of `source`. Only the last layer of a source

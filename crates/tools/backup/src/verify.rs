@@ -2,8 +2,8 @@
 //!
 //! A *chain* is a full backup with its increments, and a *cut* is a point in time that it can
 //! restore. A schedule ends a chain with an increment and starts the next with a full backup of the
-//! same cut. Such *twins* must have the same *digest* (a hash of all keys and values), which checks
-//! the whole chain. A *salvage* is a backup taken without a quorum.
+//! same cut. The two must have the same *digest* (a hash of all keys and values), which checks the
+//! whole chain. A *salvage* is a backup taken without a quorum.
 //!
 //! The *store* is the directory or bucket of the backups, and the *catalog* lists them. A backup
 //! consists of a manifest and data *objects* (files). These hold *runs*, sorted sequences of
@@ -156,8 +156,8 @@ impl<'a> Verification<'a> {
         }
         for backup in ids.iter().filter_map(|id| catalog.backup(id).ok()) {
             let full = catalog.backups().iter().filter(|other| other.summary.is_full());
-            let twins = full.filter(|other| are_twins(backup, other));
-            wanted.extend(twins.map(|twin| twin.summary.id.clone()));
+            let same_cut = full.filter(|other| are_of_same_cut(backup, other));
+            wanted.extend(same_cut.map(|full_backup| full_backup.summary.id.clone()));
         }
         // A backup has a higher ID than the one that it follows.
         while let Some(id) = wanted.pop_last() {
@@ -220,14 +220,14 @@ impl<'a> Verification<'a> {
     fn needs_digest(&self, backup: &Backup) -> bool {
         let is_followed = |other: &&Backup| other.summary.previous == backup.summary.id;
         !self.backups.iter().any(is_followed)
-            || self.backups.iter().any(|other| are_twins(backup, other))
+            || self.backups.iter().any(|other| are_of_same_cut(backup, other))
     }
 
     async fn digest(&mut self, backup: &'a Backup) -> Result<()> {
         let observer = self.observer;
         let mut digests = BTreeMap::new();
         for keyspace in &backup.summary.keyspaces {
-            let snapshot = Snapshot::open(self.catalog, backup.moment(), keyspace.id).await?;
+            let snapshot = Snapshot::open(self.catalog, backup.own_cut(), keyspace.id).await?;
             let spans = snapshot.sources().into_iter();
             let total = spans.map(|span| merge::versions(snapshot.layers(), span)).sum();
             observer.merging(&backup.summary.id, &keyspace.name, total);
@@ -264,7 +264,7 @@ impl<'a> Verification<'a> {
         let backups = self.backups.clone();
         for full in backups.iter().filter(|backup| backup.summary.is_full()) {
             let increments = backups.iter().filter(|backup| !backup.summary.is_full());
-            for other in increments.filter(|other| are_twins(full, other)) {
+            for other in increments.filter(|other| are_of_same_cut(full, other)) {
                 let ids = [&other.summary.id, &full.summary.id];
                 let Some(compared) = self.compare(ids[0], ids[1]) else { continue };
                 if compared.is_ok() {
@@ -334,7 +334,7 @@ impl<'a> Verification<'a> {
 }
 
 /// Returns whether two different backups have the same keys at the same cut.
-fn are_twins(a: &Backup, b: &Backup) -> bool {
+fn are_of_same_cut(a: &Backup, b: &Backup) -> bool {
     let (a, b) = (&a.summary, &b.summary);
     a.cut_id != 0 && a.cut_id == b.cut_id && a.id != b.id && a.scope == b.scope
 }

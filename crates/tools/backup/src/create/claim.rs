@@ -21,7 +21,7 @@ use crate::{Error, Result};
 
 /// The time for which a claim is valid, and thus the time that a waiting process (a *standby*)
 /// needs to take over.
-pub const HOLD: Duration = Duration::from_secs(15);
+pub const CLAIM_TTL: Duration = Duration::from_secs(15);
 const RENEW_EVERY: Duration = Duration::from_secs(4);
 /// The time between the attempts of a process that waits for the claim.
 pub const POLL_EVERY: Duration = Duration::from_secs(2);
@@ -37,7 +37,7 @@ pub struct ScheduleClaim<'a> {
     /// The time between backups that the cluster should expect. `None` leaves it unchanged.
     interval: Option<Duration>,
     /// The reason why the work under the claim must stop, once there is one.
-    halted: watch::Sender<Option<Error>>,
+    abort_reason: watch::Sender<Option<Error>>,
     /// The number of the latest on-demand backup request if it has no outcome yet, or else 0.
     pub request: watch::Sender<u64>,
 }
@@ -49,7 +49,7 @@ impl<'a> ScheduleClaim<'a> {
             job,
             runner_id,
             interval,
-            halted: watch::Sender::new(None),
+            abort_reason: watch::Sender::new(None),
             request: watch::Sender::new(0),
         }
     }
@@ -57,18 +57,18 @@ impl<'a> ScheduleClaim<'a> {
     /// Acquires or renews the claim, and returns the schedule. Fails with [`Error::Busy`] if
     /// another process holds it.
     pub async fn renew(&self) -> Result<BackupSchedule> {
-        self.send(HOLD, None).await
+        self.send(CLAIM_TTL, None).await
     }
 
     /// Acquires the claim, or returns the schedule that another process runs.
     pub async fn try_acquire(&self) -> Result<Option<BackupSchedule>> {
-        let response = self.exchange(HOLD, None).await?;
+        let response = self.exchange(CLAIM_TTL, None).await?;
         Ok((!response.granted).then(|| response.schedule.unwrap_or_default()))
     }
 
     /// Records the last success of the schedule.
     pub async fn record(&self, success: BackupSuccess) -> Result<()> {
-        self.send(HOLD, Some(success)).await.map(drop)
+        self.send(CLAIM_TTL, Some(success)).await.map(drop)
     }
 
     /// Releases the claim if the cluster responds soon. Otherwise it expires.
@@ -78,12 +78,12 @@ impl<'a> ScheduleClaim<'a> {
 
     /// Renews the claim while `work` runs. If the claim is lost or `stop` completes, the steps that
     /// `work` runs through [`Self::guard`] fail, and `work` can clean up.
-    pub async fn hold<T>(
+    pub async fn renew_during<T>(
         &self,
         stop: impl Future<Output = ()>,
         work: impl Future<Output = T>,
     ) -> T {
-        self.halted.send_replace(None);
+        self.abort_reason.send_replace(None);
         let watch = async {
             let lost = async {
                 loop {
@@ -94,7 +94,7 @@ impl<'a> ScheduleClaim<'a> {
                     }
                 }
             };
-            self.halted.send_replace(until(stop, lost).await.err());
+            self.abort_reason.send_replace(unless_stopped(stop, lost).await.err());
             std::future::pending().await
         };
         tokio::select! {
@@ -106,9 +106,9 @@ impl<'a> ScheduleClaim<'a> {
 
     /// Runs `step`, and abandons it if the work under the claim must stop.
     pub async fn guard<T>(&self, step: impl Future<Output = Result<T>>) -> Result<T> {
-        let mut halted = self.halted.subscribe();
+        let mut abort_reason = self.abort_reason.subscribe();
         let reason = async {
-            let reason = halted.wait_for(Option::is_some).await;
+            let reason = abort_reason.wait_for(Option::is_some).await;
             reason.ok().and_then(|reason| reason.clone()).unwrap_or(Error::Interrupted)
         };
         tokio::select! {
@@ -118,8 +118,8 @@ impl<'a> ScheduleClaim<'a> {
         }
     }
 
-    async fn send(&self, hold: Duration, success: Option<BackupSuccess>) -> Result<BackupSchedule> {
-        let response = self.exchange(hold, success).await?;
+    async fn send(&self, ttl: Duration, success: Option<BackupSuccess>) -> Result<BackupSchedule> {
+        let response = self.exchange(ttl, success).await?;
         let schedule = response.schedule.unwrap_or_default();
         if !response.granted {
             return Err(self.job.busy(&schedule));
@@ -133,14 +133,14 @@ impl<'a> ScheduleClaim<'a> {
 
     async fn exchange(
         &self,
-        hold: Duration,
+        ttl: Duration,
         success: Option<BackupSuccess>,
     ) -> Result<ClaimScheduleResponse> {
         let request = ClaimScheduleRequest {
             name: self.job.schedule.clone(),
             runner_id: self.runner_id.clone(),
             runner: self.job.runner.clone(),
-            hold_ms: hold.as_millis() as u64,
+            hold_ms: ttl.as_millis() as u64,
             interval_ms: self.interval.map(|interval| interval.as_millis() as u64),
             success,
         };
@@ -154,7 +154,7 @@ impl<'a> ScheduleClaim<'a> {
 }
 
 /// Runs `step`, and fails with [`Error::Interrupted`] when `stop` completes.
-pub async fn until<T>(
+pub async fn unless_stopped<T>(
     stop: impl Future<Output = ()>,
     step: impl Future<Output = Result<T>>,
 ) -> Result<T> {

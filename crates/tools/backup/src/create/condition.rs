@@ -7,7 +7,7 @@
 //! metrics. A lost report is repeated with the next backup, so it never makes a backup fail.
 //!
 //! `Source` is the client of the cluster, and `Catalog` lists the backups in a store. A backup's
-//! *scope* is the keyspaces and prefix that it covers, and its *verdict* lists the data that it
+//! *scope* is the keyspaces and prefix that it covers, and its `verdict` lists the data that it
 //! lacks. It is *recorded* once the cluster has confirmed it as the schedule's last success.
 
 use holdfast_runtime::timeout;
@@ -16,7 +16,7 @@ use holdfast_wire::v1::{
 };
 
 use super::claim::CLEANUP_LIMIT;
-use super::destination::{Destination, address, is_at};
+use super::destination::{Destination, address, was_last_written_to};
 use super::{Created, Job, Source};
 use crate::catalog::{Backup, Catalog};
 use crate::format::{Scope, Summary, cluster_name};
@@ -37,8 +37,8 @@ pub async fn report_store(source: &dyn Source, catalog: &Catalog) -> Result<()> 
         let scope = newest.map_or_else(Scope::default, |one| one.summary.scope.clone());
         let address = address(&**catalog.archive().store(), &scope);
         // If the schedule has recorded no store address, a backup of it here counts as a match.
-        if is_at(&schedule, &address).unwrap_or(newest.is_some()) {
-            let updated = source.update_schedule(findings(catalog, &schedule.name)).await;
+        if was_last_written_to(&schedule, &address).unwrap_or(newest.is_some()) {
+            let updated = source.update_schedule(store_report(catalog, &schedule.name)).await;
             reported = reported.and(updated.map(drop));
         }
     }
@@ -58,11 +58,11 @@ pub async fn expect_backups(source: &dyn Source, backup: &Summary) -> Result<()>
     {
         return Ok(());
     }
-    expect(source, &backup.schedule, backup.interval_ms).await
+    set_interval(source, &backup.schedule, backup.interval_ms).await
 }
 
 /// Sets the interval of a schedule without becoming its runner.
-pub(super) async fn expect(source: &dyn Source, name: &str, interval_ms: u64) -> Result<()> {
+pub(super) async fn set_interval(source: &dyn Source, name: &str, interval_ms: u64) -> Result<()> {
     let request = ClaimScheduleRequest {
         name: name.to_owned(),
         runner_id: vec![0; 16].into(),
@@ -74,7 +74,7 @@ pub(super) async fn expect(source: &dyn Source, name: &str, interval_ms: u64) ->
 
 impl Job {
     /// Reports the outcome of a backup that began when the schedule was `before`.
-    pub(super) async fn conclude(
+    pub(super) async fn report_outcome(
         &self,
         destination: &Destination,
         before: &BackupSchedule,
@@ -86,10 +86,10 @@ impl Job {
             Err(Error::Interrupted | Error::Busy { .. }) => return,
             // A one-off command that has never succeeded must not leave an alert behind.
             Err(_) if before.last.is_none() && before.interval_ms == 0 => return,
-            Err(error) => line(&error.to_string()),
+            Err(error) => status_text(&error.to_string()),
             Ok(created) if created.is_recorded => match created.verdict.texts().as_slice() {
                 [] => String::new(),
-                gaps => line(&format!("the last backup is incomplete: {}", gaps.join("; "))),
+                gaps => status_text(&format!("the last backup is incomplete: {}", gaps.join("; "))),
             },
             Ok(created) => format!("backup {} may not have been recorded", created.summary.id),
         };
@@ -122,7 +122,7 @@ pub(super) fn of(schedule: &BackupSchedule) -> ScheduleCondition {
 }
 
 /// Builds the report of a schedule's damage and verifications from a catalog of all backups.
-pub(super) fn findings(catalog: &Catalog, schedule: &str) -> UpdateScheduleRequest {
+pub(super) fn store_report(catalog: &Catalog, schedule: &str) -> UpdateScheduleRequest {
     // Without its manifest, a backup may be of any schedule.
     let is_own =
         |id: &&String| !catalog.backup(id).is_ok_and(|one| one.summary.schedule != schedule);
@@ -143,7 +143,7 @@ pub(super) fn verified_ms(catalog: &Catalog, schedule: &str) -> u64 {
 }
 
 /// Truncates `text` and replaces its control characters, so that the cluster accepts it.
-pub(super) fn line(text: &str) -> String {
+pub(super) fn status_text(text: &str) -> String {
     let fitting = text.char_indices().take_while(|(at, one)| at + one.len_utf8() <= TEXT_BYTES_MAX);
     fitting.map(|(_, one)| if one.is_control() { ' ' } else { one }).collect()
 }

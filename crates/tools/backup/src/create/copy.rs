@@ -7,8 +7,7 @@
 //!
 //! The *store* is a directory or bucket, and a *range* is a shard. A span's `since` is its revision
 //! in the previous backup, and `upto` its revision in this one. The `Job` has the backup's
-//! settings, the client of the cluster (`source`) and the store (`archive`). A keyspace is *lost*
-//! here if its history since the previous backup was compacted, so that no increment is possible.
+//! settings, the client of the cluster (`source`) and the store (`archive`).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -39,7 +38,7 @@ pub struct Copier<'a> {
 
 /// The fields that all requests for one span have in common.
 #[derive(Clone, Copy)]
-pub struct Origin {
+pub struct ReadParams {
     pub keyspace_id: u64,
     /// Whether all current keys are copied, and not the versions since the previous backup.
     pub is_base: bool,
@@ -59,7 +58,7 @@ struct SpanRead {
     cursor: Bytes,
 }
 
-impl Origin {
+impl ReadParams {
     pub fn of(keyspace: &KeyspaceBackup) -> Self {
         Self {
             keyspace_id: keyspace.settings.id,
@@ -83,13 +82,16 @@ impl<'a> Copier<'a> {
         &self,
         mut keyspaces: Vec<&mut KeyspaceBackup>,
     ) -> Result<BTreeSet<u64>> {
-        // Shared by all copies, which skip the remaining spans of a lost keyspace.
-        let lost = Mutex::new(BTreeSet::new());
+        // Shared by all copies, which skip the remaining spans of a keyspace whose history was
+        // compacted.
+        let compacted = Mutex::new(BTreeSet::new());
         let mut copies = Vec::new();
         for (at, keyspace) in keyspaces.iter_mut().enumerate() {
-            let (origin, lost) = (Origin::of(keyspace), &lost);
+            let (params, compacted) = (ReadParams::of(keyspace), &compacted);
             for span in std::mem::take(&mut keyspace.spans) {
-                copies.push(async move { (at, self.span_unless_lost(origin, span, lost).await) });
+                copies.push(async move {
+                    (at, self.span_unless_compacted(params, span, compacted).await)
+                });
             }
         }
         self.report(|progress| progress.spans += copies.len() as u64);
@@ -101,22 +103,22 @@ impl<'a> Copier<'a> {
         for keyspace in keyspaces {
             keyspace.spans.sort_by_key(|span| span.start);
         }
-        Ok(std::mem::take(&mut *lost.lock()))
+        Ok(std::mem::take(&mut *compacted.lock()))
     }
 
     /// Copies the records of `span`. It is returned in several pieces if its range has split.
-    pub async fn span(&self, origin: Origin, span: SpanBackup) -> Result<Vec<SpanBackup>> {
+    pub async fn span(&self, params: ReadParams, span: SpanBackup) -> Result<Vec<SpanBackup>> {
         let parts = [
-            (BackupPart::Auth, origin.has_auth),
+            (BackupPart::Auth, params.has_auth),
             (BackupPart::Leases, true),
-            (BackupPart::Versions, origin.is_base || span.since < span.upto),
+            (BackupPart::Versions, params.is_base || span.since < span.upto),
         ];
         let parts = parts.into_iter().filter(|part| part.1).map(|part| part.0).collect();
         let mut pending = vec![SpanRead { span, parts, cursor: Bytes::new() }];
         let mut done = Vec::new();
         while let Some(mut reading) = pending.pop() {
             while let Some(&part) = reading.parts.last() {
-                let page = self.next_page(origin, &mut reading, part).await?;
+                let page = self.next_page(params, &mut reading, part).await?;
                 // After a split, the page covers only the start of the span. The rest is read
                 // later.
                 pending.extend(reading.split_at(page.end));
@@ -148,19 +150,19 @@ impl<'a> Copier<'a> {
         self.job.observer.progress(*progress);
     }
 
-    async fn span_unless_lost(
+    async fn span_unless_compacted(
         &self,
-        origin: Origin,
+        params: ReadParams,
         span: SpanBackup,
-        lost: &Mutex<BTreeSet<u64>>,
+        compacted: &Mutex<BTreeSet<u64>>,
     ) -> Result<Vec<SpanBackup>> {
-        if lost.lock().contains(&origin.keyspace_id) {
+        if compacted.lock().contains(&params.keyspace_id) {
             return Ok(Vec::new());
         }
         // Boxed, so that the futures of thousands of waiting spans are small.
-        match Box::pin(self.span(origin, span)).await {
-            Err(Error::Cluster(ClientError::Compacted { .. })) if !origin.is_base => {
-                lost.lock().insert(origin.keyspace_id);
+        match Box::pin(self.span(params, span)).await {
+            Err(Error::Cluster(ClientError::Compacted { .. })) if !params.is_base => {
+                compacted.lock().insert(params.keyspace_id);
                 Ok(Vec::new())
             }
             copied => copied,
@@ -169,15 +171,15 @@ impl<'a> Copier<'a> {
 
     async fn next_page(
         &self,
-        origin: Origin,
+        params: ReadParams,
         reading: &mut SpanRead,
         part: BackupPart,
     ) -> Result<BackupReadResponse> {
-        let request = self.request(origin, reading, part);
+        let request = self.request(params, reading, part);
         match self.read(request.clone()).await {
             // A salvage does not make the range retain versions, so a range that still has its
             // quorum can compact them. The remaining keys at a later revision are better than none.
-            Err(Error::Cluster(ClientError::Compacted { .. })) if origin.salvage_node_id != 0 => {
+            Err(Error::Cluster(ClientError::Compacted { .. })) if params.salvage_node_id != 0 => {
                 let page =
                     self.read(BackupReadRequest { since: None, upto: None, ..request }).await?;
                 (reading.span.since, reading.span.upto) = (page.upto, page.upto);
@@ -187,21 +189,26 @@ impl<'a> Copier<'a> {
         }
     }
 
-    fn request(&self, origin: Origin, reading: &SpanRead, part: BackupPart) -> BackupReadRequest {
+    fn request(
+        &self,
+        params: ReadParams,
+        reading: &SpanRead,
+        part: BackupPart,
+    ) -> BackupReadRequest {
         let is_versions = part == BackupPart::Versions;
         BackupReadRequest {
-            keyspace_id: origin.keyspace_id,
+            keyspace_id: params.keyspace_id,
             start: reading.span.start,
             end: reading.span.end,
             part: part.into(),
             prefix: if is_versions { self.job.scope.prefix.clone() } else { Bytes::new() },
             since: Some(if is_versions { reading.span.since } else { reading.span.upto }),
             upto: Some(reading.span.upto),
-            with_base: is_versions && origin.is_base,
+            with_base: is_versions && params.is_base,
             cursor: reading.cursor.clone(),
             bytes_max: self.job.page_bytes,
             since_age_ms: 0,
-            salvage_node_id: origin.salvage_node_id,
+            salvage_node_id: params.salvage_node_id,
         }
     }
 

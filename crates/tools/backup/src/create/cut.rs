@@ -15,7 +15,7 @@ use super::malformed;
 use super::steps::CLOCK_STEP_MS_MAX;
 use crate::catalog::Catalog;
 use crate::format::{SpanPoint, cluster_name};
-use crate::verdict::{ClusterHistory, KeyspaceState, State};
+use crate::verdict::{ClusterHistory, KeyspaceState, ResultState};
 use crate::{Error, Result};
 
 /// Maximum numbers of cuts, and of points in them, that are buffered between two backups.
@@ -36,10 +36,10 @@ pub struct Cut {
     pub recoveries: u64,
     /// The number of times that the operator has accepted a rollback of the cluster to a state
     /// older than its backups.
-    pub setbacks: u64,
+    pub rollbacks: u64,
     /// Whether the cluster has recorded the time of the cut. If it later lacks that record, its
     /// disks were rolled back.
-    pub is_announced: bool,
+    pub is_recorded_in_advance: bool,
     /// The keyspaces that were left out, because they were unavailable.
     pub unavailable: Vec<Keyspace>,
     /// Sorted by name.
@@ -86,8 +86,8 @@ impl Cut {
             wall_ms,
             system_revision,
             recoveries,
-            setbacks: 0,
-            is_announced: false,
+            rollbacks: 0,
+            is_recorded_in_advance: false,
             unavailable,
             keyspaces,
         })
@@ -106,13 +106,13 @@ impl Cut {
     /// The result's `system_revision` is `u64::MAX`, which means that users and settings are not
     /// compared with those of the backups. Only the cluster's record of its backups, `schedules`,
     /// can show that some were lost.
-    pub fn state(&self, catalog: &Catalog, schedules: ListSchedulesResponse) -> State {
+    pub fn state(&self, catalog: &Catalog, schedules: ListSchedulesResponse) -> ResultState {
         let Self { recoveries, system_revision, .. } = *self;
         let keyspaces = self.keyspaces.iter().map(|CutKeyspace { settings, points }| {
             let spans = points.iter().map(|point| (point.span, Some(point.revision))).collect();
             KeyspaceState { settings: settings.clone(), prefix: <_>::default(), spans }
         });
-        State {
+        ResultState {
             // The counts of recoveries and rollbacks, which order the histories of a cluster.
             lineage: catalog.lineage_of(recoveries),
             system_revision: u64::MAX,
@@ -120,7 +120,7 @@ impl Cut {
             is_whole: true,
             keyspaces: keyspaces.collect(),
             history: Some(ClusterHistory { recoveries, system_revision, schedules }),
-            ..State::default()
+            ..ResultState::default()
         }
     }
 

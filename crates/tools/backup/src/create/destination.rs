@@ -28,7 +28,7 @@ use bytes::Bytes;
 use holdfast_wire::v1::{BackupSchedule, UpdateScheduleRequest};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::condition::{self, line};
+use super::condition::{self, status_text};
 use super::{Event, Job, default_schedule};
 use crate::format::Scope;
 use crate::store::{Listing, Store, StoreError};
@@ -73,9 +73,10 @@ impl Job {
             }
         };
         // A store that was moved away from this address has taken the name with it.
-        // `is_at` tells whether a schedule's last backup went to an address, if that is recorded.
         let is_taken = |name: &String| {
-            schedules.iter().any(|one| one.name == *name && is_at(one, &address) == Some(false))
+            schedules
+                .iter()
+                .any(|one| one.name == *name && was_last_written_to(one, &address) == Some(false))
         };
         let numbered = (2..=schedules.len() + 1).map(|number| format!("{address}-{number}"));
         let unused = std::iter::once(address.clone()).chain(numbered).find(|name| !is_taken(name));
@@ -134,10 +135,11 @@ impl Job {
         let is_new = schedules.iter().all(|one| one.name != name && one.name != self.schedule);
         if let Some(interval) = interval.filter(|_| is_new) {
             // Registers the schedule, so that the cluster expects its backups.
-            let _ = condition::expect(&*self.source, &name, interval.as_millis() as u64).await;
+            let _ =
+                condition::set_interval(&*self.source, &name, interval.as_millis() as u64).await;
         }
         // Both reports are best effort: the store's error is what the caller returns.
-        let failure = Some(line(&error.to_string()));
+        let failure = Some(status_text(&error.to_string()));
         let request = UpdateScheduleRequest { name, failure, ..Default::default() };
         let _ = self.source.update_schedule(request).await;
     }
@@ -150,8 +152,8 @@ impl Job {
         schedule: &BackupSchedule,
     ) -> Result<Listing> {
         let listing = self.archive.store().list(&destination.cluster).await?;
-        let is_here =
-            is_at(schedule, &destination.address).unwrap_or(!destination.address.ends_with(NAMED));
+        let is_here = was_last_written_to(schedule, &destination.address)
+            .unwrap_or(!destination.address.ends_with(NAMED));
         match &schedule.last {
             Some(last) if is_here && listing == Listing::default() => {
                 let object = self.archive.store().location();
@@ -194,7 +196,7 @@ pub fn address(store: &dyn Store, scope: &Scope) -> String {
 }
 
 /// Returns whether the last backup of `schedule` was written to `address`, if that is recorded.
-pub fn is_at(schedule: &BackupSchedule, address: &str) -> Option<bool> {
+pub fn was_last_written_to(schedule: &BackupSchedule, address: &str) -> Option<bool> {
     let store = condition::of(schedule).store;
     (!store.is_empty()).then(|| store.trim_end_matches(NAMED) == address.trim_end_matches(NAMED))
 }

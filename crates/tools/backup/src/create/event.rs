@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::Error;
 use crate::format::{KeyId, Manifest, Summary};
 use crate::prune::Plan;
-use crate::verdict::{State, Verdict};
+use crate::verdict::{GapReport, ResultState};
 use crate::verify::Report;
 
 /// Receives the events and the progress of a job. Its methods must not block.
@@ -94,7 +94,7 @@ pub struct Created {
     /// The tenants for whose server certificate the backup has no private key.
     pub tenants_without_key: Vec<String>,
     /// The list of the requested data that the backup lacks. It is empty if the backup is complete.
-    pub verdict: Verdict,
+    pub verdict: GapReport,
 }
 
 impl Created {
@@ -108,7 +108,7 @@ impl Created {
             tenants: tenants.imported,
             tenants_without_key: tenants.without_key,
             // The gaps that the manifest alone shows, in all keyspaces.
-            verdict: State::of_new(manifest).own_gaps(&|_| true),
+            verdict: ResultState::of_new(manifest).own_gaps(&|_| true),
         }
     }
 }

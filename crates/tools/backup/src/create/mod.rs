@@ -25,6 +25,7 @@ mod copy;
 mod cut;
 mod destination;
 mod event;
+mod maintenance;
 mod parent;
 mod plan;
 mod request;
@@ -32,7 +33,6 @@ mod salvage;
 mod schedule;
 mod source;
 mod steps;
-mod upkeep;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -140,7 +140,7 @@ impl Job {
         stop: impl Future<Output = ()> + Send,
     ) -> Result<Created> {
         let mut stop = std::pin::pin!(stop);
-        let (job, destination) = claim::until(&mut stop, self.locate(None)).await?;
+        let (job, destination) = claim::unless_stopped(&mut stop, self.locate(None)).await?;
         let created = job.create_at(&destination, options, &mut stop).await;
         if !matches!(created, Err(Error::Busy { .. })) {
             return created;
@@ -163,8 +163,10 @@ impl Job {
         mut stop: impl Future<Output = ()> + Send + Unpin,
     ) -> Result<Created> {
         let claim = ScheduleClaim::new(self, options.interval);
-        let requested =
-            claim::until(&mut stop, self.acquire_or_request(&claim, destination, options.full));
+        let requested = claim::unless_stopped(
+            &mut stop,
+            self.acquire_or_request(&claim, destination, options.full),
+        );
         if let Some(created) = requested.await? {
             return Ok(created);
         }
@@ -175,10 +177,10 @@ impl Job {
                 Options { full: options.full || request::wants_full(&schedule), ..options };
             let done = self.back_up(&claim, destination, &schedule, options, None).await;
             let created = done.map(|done| done.created);
-            self.conclude(destination, &schedule, &created).await;
+            self.report_outcome(destination, &schedule, &created).await;
             created
         };
-        let created = claim.hold(stop, Box::pin(work)).await;
+        let created = claim.renew_during(stop, Box::pin(work)).await;
         claim.release().await;
         created
     }

@@ -19,7 +19,7 @@
 use futures_util::{StreamExt, TryStreamExt, stream};
 use holdfast_wire::v1::{BackupSchedule, UpdateScheduleRequest};
 
-use super::destination::{Destination, is_at};
+use super::destination::{Destination, was_last_written_to};
 use super::{Job, condition};
 use crate::catalog::Catalog;
 use crate::format::{DAMAGED_SUFFIX, Manifest, Summary, backup_time_ms, is_object_name};
@@ -53,7 +53,7 @@ impl Job {
                 // `is_here`: whether the last backup was written to this store's address, if that
                 // is known. The caller reports such a store if it is empty, so no warning is needed
                 // then.
-                let is_here = is_at(schedule, &destination.address);
+                let is_here = was_last_written_to(schedule, &destination.address);
                 if is_here.is_none_or(|is_here| is_here && *listing != Listing::default()) {
                     self.warn(format!("the last backup, {last}, is missing from the store"));
                 }
@@ -72,15 +72,15 @@ impl Job {
         };
         let catalog = Catalog::load(&self.archive, &destination.cluster).await?;
         // The report to the cluster on the schedule's damage and verifications.
-        let mut findings = condition::findings(&catalog, &self.schedule);
+        let mut store_report = condition::store_report(&catalog, &self.schedule);
         if let Some(damage) = damage {
             self.warn(format!("the last chain is damaged: {damage}"));
             if let Err(error) = catalog.record_damage(&damage).await {
                 self.warn(format!("the damage was not recorded in the store: {error}"));
             }
-            findings.damage = Some(condition::line(&damage.to_string()));
+            store_report.damage = Some(condition::status_text(&damage.to_string()));
         }
-        self.report(findings).await;
+        self.report(store_report).await;
         Ok(StoreState { parent: Err(reason), catalog })
     }
 
@@ -148,7 +148,7 @@ impl Job {
         // True if only one of the store and the cluster records damage.
         if has_damage == known.damage.is_empty() {
             let all = Catalog::load(&self.archive, chain.cluster()).await?;
-            self.report(condition::findings(&all, &self.schedule)).await;
+            self.report(condition::store_report(&all, &self.schedule)).await;
         } else if verified_ms > known.verified_cut_wall_ms {
             let verified_cut_wall_ms = Some(verified_ms);
             self.report(UpdateScheduleRequest { verified_cut_wall_ms, ..Default::default() }).await;

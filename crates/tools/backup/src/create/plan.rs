@@ -25,7 +25,7 @@ use crate::format::{
 };
 
 /// Returns the reason why the backup at `cut` cannot follow `parent`, if there is one.
-pub fn obstacle(
+pub fn full_backup_reason(
     parent: &Manifest,
     cut: &Cut,
     scope: &Scope,
@@ -38,9 +38,7 @@ pub fn obstacle(
         (summary.is_salvage, "the last backup is a salvage"),
         (summary.depth >= INCREMENTS_MAX, "the chain has reached its maximum length"),
         (cut.recoveries != summary.recoveries, "the cluster was recovered"),
-        // `setbacks` counts the accepted rollbacks of the cluster to a state older than its
-        // backups.
-        (cut.setbacks != summary.setbacks, "the cluster was set back"),
+        (cut.rollbacks != summary.rollbacks, "the cluster was set back"),
         (cut.wall_ms <= summary.wall_ms(), "the wall clock was set back"),
     ]
     .into_iter()

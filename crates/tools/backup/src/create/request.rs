@@ -18,7 +18,7 @@ use std::time::Duration;
 use holdfast_runtime::{Deadline, sleep};
 use holdfast_wire::v1::{BackupSchedule, UpdateScheduleRequest};
 
-use super::claim::{HOLD, POLL_EVERY, ScheduleClaim};
+use super::claim::{CLAIM_TTL, POLL_EVERY, ScheduleClaim};
 use super::destination::Destination;
 use super::{Created, Event, Job, condition};
 use crate::format::Key;
@@ -46,8 +46,7 @@ impl Job {
             None => Event::Standby { runner },
         });
         let is_reached = |count: u64| number.is_some_and(|number| count >= number);
-        // `HOLD` is the lifetime of a claim that is not renewed.
-        let accepted_by = Deadline::after(HOLD + POLL_EVERY);
+        let accepted_by = Deadline::after(CLAIM_TTL + POLL_EVERY);
         let served_by = Deadline::after(WAIT_MAX);
         loop {
             sleep(POLL_EVERY).await;

@@ -6,12 +6,11 @@
 //!
 //! For example, only node 1 is left. Its replica of range 7 was up to date, that of range 8 was a
 //! minute behind, and it has none of range 9. The backup has the first two as of different times,
-//! and marks the third as missing. The result's *verdict* lists the known *gaps*: data that is
+//! and marks the third as missing. The result's `verdict` lists the data that is known to be
 //! missing or outdated.
 //!
 //! A `Job` has the backup's settings, its `source` (the cluster) and its `archive` (the
-//! destination). A `Copier` writes the data. `until` runs a step, and fails if `stop` completes
-//! first.
+//! destination). A `Copier` writes the data.
 
 use std::cmp::Reverse;
 
@@ -23,8 +22,8 @@ use holdfast_wire::v1::{
     StatusResponse, SuspensionCause,
 };
 
-use super::claim::until;
-use super::copy::{Copier, Origin, SPANS_IN_FLIGHT};
+use super::claim::unless_stopped;
+use super::copy::{Copier, ReadParams, SPANS_IN_FLIGHT};
 use super::cut::{Cut, covers_ring};
 use super::{Created, Event, Job, malformed};
 use crate::catalog::Catalog;
@@ -33,7 +32,7 @@ use crate::verdict::{Gap, Kind};
 use crate::{Error, Result};
 
 /// The state of the cluster as the reachable nodes know it.
-struct Survey {
+struct ClusterView {
     map: MapResponse,
     statuses: Vec<StatusResponse>,
     /// Holds only the time and the identity of the cluster, and no revisions of spans.
@@ -53,18 +52,18 @@ impl Job {
     ) -> Result<Created> {
         let started = self.clock.monotonic();
         let mut stop = std::pin::pin!(stop);
-        let survey = until(&mut stop, self.survey(lost)).await?;
-        let id = self.new_id(survey.cut.wall_ms);
+        let view = unless_stopped(&mut stop, self.fetch_view(lost)).await?;
+        let id = self.new_id(view.cut.wall_ms);
         let full_because = Some("it is a salvage".to_owned());
         self.observer.event(Event::Started { id: id.clone(), full_because });
-        let copier = Copier::new(self, format!("{}/{id}", survey.cut.cluster));
-        let manifest = until(stop, self.salvage_all(&copier, &survey, &id)).await;
+        let copier = Copier::new(self, format!("{}/{id}", view.cut.cluster));
+        let manifest = unless_stopped(stop, self.salvage_all(&copier, &view, &id)).await;
         let manifest = self.commit(&copier, manifest).await?;
         self.warn_of_secrets(&manifest, None);
         let elapsed = self.clock.monotonic() - started;
         let mut created = Created::of(&manifest, false, elapsed);
-        let map = &survey.map;
-        if let Some(newer) = survey.statuses.iter().find(|one| one.map_revision > map.revision) {
+        let map = &view.map;
+        if let Some(newer) = view.statuses.iter().find(|one| one.map_revision > map.revision) {
             let text = format!(
                 "node {} has a newer cluster map than node {}, so recent keyspaces or settings \
                  may be left out; to include them, give only its address in --endpoints",
@@ -75,7 +74,7 @@ impl Job {
         Ok(created)
     }
 
-    async fn survey(&self, lost: &[NodeId]) -> Result<Survey> {
+    async fn fetch_view(&self, lost: &[NodeId]) -> Result<ClusterView> {
         let mut map = self.source.map().await?;
         let cluster = self.check_scope(&map)?;
         map.nodes.retain(|node| !lost.contains(&NodeId(node.id)));
@@ -103,7 +102,7 @@ impl Job {
             map = self.source.map().await?;
         }
         let (wall_ms, system_revision) = (self.wall_ms(), map.revision);
-        Ok(Survey {
+        Ok(ClusterView {
             map,
             statuses,
             cut: Cut { cluster, wall_ms, system_revision, ..Cut::default() },
@@ -113,10 +112,10 @@ impl Job {
     async fn salvage_all(
         &self,
         copier: &Copier<'_>,
-        survey: &Survey,
+        view: &ClusterView,
         id: &str,
     ) -> Result<Manifest> {
-        let mut chosen: Vec<&Keyspace> = survey.map.keyspaces.iter().collect();
+        let mut chosen: Vec<&Keyspace> = view.map.keyspaces.iter().collect();
         chosen.retain(|keyspace| match self.scope.keyspaces.as_slice() {
             // A suspended keyspace rejects clients. Keep it if a restored one has taken its name
             // (`original_name`), but not if a restore is still importing its data.
@@ -125,26 +124,26 @@ impl Job {
             names => names.contains(&keyspace.name),
         });
         chosen.sort_by_key(|keyspace| &keyspace.name);
-        let spans: usize = chosen.iter().map(|keyspace| survey.ranges(keyspace).len()).sum();
+        let spans: usize = chosen.iter().map(|keyspace| view.ranges(keyspace).len()).sum();
         copier.report(|progress| progress.spans = spans as u64);
         let users = self.salvage_users().await;
         let mut keyspaces = Vec::new();
         for settings in chosen {
-            keyspaces.push(salvage_keyspace(copier, survey, settings).await?);
+            keyspaces.push(salvage_keyspace(copier, view, settings).await?);
         }
         if keyspaces.iter().flat_map(|keyspace| &keyspace.spans).all(|span| span.is_missing) {
             let text = "no reachable node can provide any range; nothing was salvaged";
             return Err(holdfast_client::Error::Unavailable(text.to_owned()).into());
         }
-        let mut summary = self.summary(id, &survey.cut);
+        let mut summary = self.summary(id, &view.cut);
         summary.is_salvage = true;
-        // `recoveries` counts the cluster's recoveries from a lost majority. `setbacks` counts the
+        // `recoveries` counts the cluster's recoveries from a lost majority. `rollbacks` counts the
         // times that an operator has accepted its rollback to a state older than its backups. A
         // salvage is often older too, but that is no rollback, so the count stays the same.
         let catalog = Catalog::load(&self.archive, &summary.cluster).await?;
-        summary.recoveries = survey.map.recoveries;
-        summary.setbacks = catalog.lineage_of(summary.recoveries).setbacks;
-        summary.cuts = vec![CutSummary { wall_ms: survey.cut.wall_ms, ..CutSummary::default() }];
+        summary.recoveries = view.map.recoveries;
+        summary.rollbacks = catalog.lineage_of(summary.recoveries).rollbacks;
+        summary.cuts = vec![CutSummary { wall_ms: view.cut.wall_ms, ..CutSummary::default() }];
         self.finish(copier, summary, keyspaces, users).await
     }
 
@@ -160,7 +159,7 @@ impl Job {
     }
 }
 
-impl Survey {
+impl ClusterView {
     /// Returns the ranges of a keyspace by position.
     fn ranges(&self, keyspace: &Keyspace) -> Vec<&Range> {
         let mut ranges: Vec<&Range> = self.map.ranges.iter().collect();
@@ -212,17 +211,17 @@ fn may_have_included(start: u64, position: u64) -> bool {
 
 async fn salvage_keyspace(
     copier: &Copier<'_>,
-    survey: &Survey,
+    view: &ClusterView,
     settings: &Keyspace,
 ) -> Result<KeyspaceBackup> {
-    let ranges = survey.ranges(settings);
+    let ranges = view.ranges(settings);
     if !covers_ring(ranges.iter().map(|range| Span { start: range.start, end: range.end })) {
         return Err(malformed("the ranges in the cluster map do not cover a keyspace"));
     }
     let empty = KeyspaceBackup { settings: settings.clone(), is_base: true, ..Default::default() };
     let mut copies = Vec::new();
     for range in ranges {
-        copies.push(salvage_range(copier, survey, &empty, range));
+        copies.push(salvage_range(copier, view, &empty, range));
     }
     let mut copies = stream::iter(copies).buffer_unordered(SPANS_IN_FLIGHT);
     let mut found = Vec::new();
@@ -232,14 +231,14 @@ async fn salvage_keyspace(
     }
     found.sort_by_key(|(span, _)| span.start);
     let (spans, points): (Vec<SpanBackup>, Vec<SpanPoint>) = found.into_iter().unzip();
-    let cuts = pack_cuts([(survey.cut.wall_ms, points.as_slice())]);
+    let cuts = pack_cuts([(view.cut.wall_ms, points.as_slice())]);
     Ok(KeyspaceBackup { spans, cuts, ..empty.clone() })
 }
 
 /// Copies the span that the map gives `range`. That takes several ranges if it has split since.
 async fn salvage_range(
     copier: &Copier<'_>,
-    survey: &Survey,
+    view: &ClusterView,
     keyspace: &KeyspaceBackup,
     range: &Range,
 ) -> Result<Vec<(SpanBackup, SpanPoint)>> {
@@ -247,9 +246,9 @@ async fn salvage_range(
     let mut start = range.start;
     loop {
         let rest = SpanBackup { start, end: range.end, ..SpanBackup::default() };
-        let (spans, clock_ms) = salvage_first(copier, survey, keyspace, range, rest).await?;
+        let (spans, clock_ms) = salvage_first(copier, view, keyspace, range, rest).await?;
         // The clock of a range without a leader does not advance, which must not prolong TTLs.
-        let clock_ms = clock_ms.max(survey.cut.wall_ms);
+        let clock_ms = clock_ms.max(view.cut.wall_ms);
         start = spans.iter().max_by_key(|span| span.start).map_or(range.end, |span| span.end);
         for span in spans {
             let point = SpanPoint { span: span.span(), revision: span.upto, clock_ms };
@@ -264,16 +263,16 @@ async fn salvage_range(
 /// Copies the first part of `span` from the best node that has it, or returns all as missing.
 async fn salvage_first(
     copier: &Copier<'_>,
-    survey: &Survey,
+    view: &ClusterView,
     keyspace: &KeyspaceBackup,
     range: &Range,
     span: SpanBackup,
 ) -> Result<(Vec<SpanBackup>, u64)> {
     let part = if span.start == range.start { "" } else { "a part that was split from " };
     let name = format!("{part}range {} of keyspace {:?}", range.id, keyspace.settings.name);
-    for salvage_node_id in survey.sources(range, span.start) {
-        let origin = Origin { salvage_node_id, ..Origin::of(keyspace) };
-        match salvage_replica(copier, origin, span.clone()).await {
+    for salvage_node_id in view.sources(range, span.start) {
+        let params = ReadParams { salvage_node_id, ..ReadParams::of(keyspace) };
+        match salvage_replica(copier, params, span.clone()).await {
             Err(Error::Cluster(error)) => {
                 copier.job.warn(format!("node {salvage_node_id} cannot provide {name}: {error}"));
             }
@@ -287,21 +286,21 @@ async fn salvage_first(
 /// replica's clock.
 async fn salvage_replica(
     copier: &Copier<'_>,
-    origin: Origin,
+    params: ReadParams,
     span: SpanBackup,
 ) -> Result<(Vec<SpanBackup>, u64)> {
     let probe = BackupReadRequest {
-        keyspace_id: origin.keyspace_id,
+        keyspace_id: params.keyspace_id,
         start: span.start,
         end: span.end,
         part: BackupPart::Leases.into(),
         bytes_max: 1,
-        salvage_node_id: origin.salvage_node_id,
+        salvage_node_id: params.salvage_node_id,
         ..BackupReadRequest::default()
     };
     let page = copier.read(probe).await?;
     let (upto, clock_ms) = (page.upto, page.header.map_or(0, |header| header.clock_ms));
     let is_shorter = page.end != span.start && span.span().contains(page.end);
     let end = if is_shorter { page.end } else { span.end };
-    Ok((copier.span(origin, SpanBackup { since: upto, upto, end, ..span }).await?, clock_ms))
+    Ok((copier.span(params, SpanBackup { since: upto, upto, end, ..span }).await?, clock_ms))
 }

@@ -19,7 +19,7 @@ use holdfast_wire::v1::{BackupSchedule, CutRequest, UpdateScheduleRequest};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::claim::{POLL_EVERY, ScheduleClaim, until};
+use super::claim::{POLL_EVERY, ScheduleClaim, unless_stopped};
 use super::cut::{Cut, PendingCuts};
 use super::destination::Destination;
 use super::{Created, Event, Job, Options, condition, request};
@@ -40,7 +40,7 @@ const PERIOD_MIN: Duration = Duration::from_secs(1);
 const PERIOD_MAX: Duration = Duration::from_secs(366 * 86_400);
 
 /// A signal that can be awaited again after it has fired.
-type Signal<'a> = Shared<BoxFuture<'a, ()>>;
+type StopSignal<'a> = Shared<BoxFuture<'a, ()>>;
 
 /// The intervals and the retention period of a schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,12 +116,14 @@ impl Job {
         timetable.check()?;
         let stop = stop.boxed().shared();
         loop {
-            let ended = match until(stop.clone(), self.locate_with_retries(timetable.every)).await {
-                Ok((job, destination)) => {
-                    Runner::new(&job, &destination, timetable).run(self, &stop).await
-                }
-                Err(error) => error,
-            };
+            let ended =
+                match unless_stopped(stop.clone(), self.locate_with_retries(timetable.every)).await
+                {
+                    Ok((job, destination)) => {
+                        Runner::new(&job, &destination, timetable).run(self, &stop).await
+                    }
+                    Err(error) => error,
+                };
             match ended {
                 Error::Interrupted => return Ok(()),
                 // The store may now belong to another schedule, so look it up again.
@@ -139,7 +141,7 @@ impl Job {
                 // The request itself is at fault, so a retry cannot help.
                 Err(Error::Cluster(error)) if error.is_callers() => return Err(error.into()),
                 Err(error) if !is_final(&error) => {
-                    sleep(self.failed("claim the schedule", error, &mut failures)).await;
+                    sleep(self.report_failure("claim the schedule", error, &mut failures)).await;
                 }
                 located => return located,
             }
@@ -147,7 +149,7 @@ impl Job {
     }
 
     /// Counts and reports a failure, and returns the pause before the next attempt.
-    pub(super) fn failed(
+    pub(super) fn report_failure(
         &self,
         action: &'static str,
         error: Error,
@@ -177,10 +179,10 @@ impl<'a> Runner<'a> {
     /// Runs the schedule whenever the claim is available, and returns the reason why it has
     /// stopped. That is [`Error::Busy`] if the store of the `given` job turns out to have another
     /// schedule.
-    async fn run(&self, given: &Job, stop: &Signal<'_>) -> Error {
+    async fn run(&self, given: &Job, stop: &StopSignal<'_>) -> Error {
         let mut is_first = true;
         loop {
-            let schedule = match until(stop.clone(), self.acquire(given, is_first)).await {
+            let schedule = match unless_stopped(stop.clone(), self.acquire(given, is_first)).await {
                 Ok(schedule) => schedule,
                 Err(error) => return error,
             };
@@ -190,7 +192,8 @@ impl<'a> Runner<'a> {
                 stop.clone().await;
                 sleep(self.job.last_backup_limit).await;
             };
-            let ended = self.claim.hold(halt, Box::pin(self.lead(&schedule, stop))).await;
+            let ended =
+                self.claim.renew_during(halt, Box::pin(self.run_with_claim(&schedule, stop))).await;
             self.claim.release().await;
             if is_final(&ended) {
                 return ended;
@@ -226,14 +229,14 @@ impl<'a> Runner<'a> {
                     return Err(error.into());
                 }
                 Err(error) => {
-                    sleep(self.job.failed("claim the schedule", error, &mut failures)).await
+                    sleep(self.job.report_failure("claim the schedule", error, &mut failures)).await
                 }
             }
         }
     }
 
     /// Does the work of the schedule, and returns the reason why it has stopped.
-    async fn lead(&self, schedule: &BackupSchedule, stop: &Signal<'_>) -> Error {
+    async fn run_with_claim(&self, schedule: &BackupSchedule, stop: &StopSignal<'_>) -> Error {
         if let Some(last) = &schedule.last {
             self.note_success(&last.backup, last.cut_wall_ms.saturating_add(schedule.age_ms));
         }
@@ -251,7 +254,7 @@ impl<'a> Runner<'a> {
         ended
     }
 
-    async fn create_backups(&self, schedule: &BackupSchedule, stop: &Signal<'_>) -> Error {
+    async fn create_backups(&self, schedule: &BackupSchedule, stop: &StopSignal<'_>) -> Error {
         let every = self.timetable.every;
         // Back up at once if there is a problem, so that it is promptly reported or cleared.
         let can_wait = schedule.last.is_some()
@@ -269,7 +272,7 @@ impl<'a> Runner<'a> {
                     _ = requests.wait_for(|number| *number > 0) => Ok(()),
                 }
             };
-            if let Err(error) = until(stop.clone(), self.claim.guard(wait)).await {
+            if let Err(error) = unless_stopped(stop.clone(), self.claim.guard(wait)).await {
                 return error;
             }
             due = Deadline::after(every);
@@ -282,7 +285,11 @@ impl<'a> Runner<'a> {
                     return error;
                 }
                 Err(error) => {
-                    due = Deadline::after(self.job.failed("back up", error.clone(), &mut failures));
+                    due = Deadline::after(self.job.report_failure(
+                        "back up",
+                        error.clone(),
+                        &mut failures,
+                    ));
                     if failures >= FAILURES_MAX {
                         return error;
                     }
@@ -321,7 +328,7 @@ impl<'a> Runner<'a> {
     async fn create_backup(&self, is_last: bool) -> Result<()> {
         let schedule = self.claim.guard(self.claim.renew()).await?;
         let created = self.continue_chain(&schedule, is_last).await;
-        self.job.conclude(self.destination, &schedule, &created).await;
+        self.job.report_outcome(self.destination, &schedule, &created).await;
         created.map(drop)
     }
 

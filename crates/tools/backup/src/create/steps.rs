@@ -37,7 +37,7 @@ use crate::format::{
     backup_time_ms,
 };
 use crate::store::{Listing, StoreError};
-use crate::verdict::{Evidence, judge};
+use crate::verdict::{KnownBackups, find_gaps};
 use crate::{Error, Result};
 
 /// The number of cuts that a backup tries if keyspaces are dropped or replaced while it reads them.
@@ -90,7 +90,7 @@ impl Job {
         let StoreState { parent, catalog } =
             claim.guard(self.examine_store(destination, schedule, &listing)).await?;
         if let Some(loss) = loss {
-            let damage = Some(condition::line(&loss));
+            let damage = Some(condition::status_text(&loss));
             self.warn(loss);
             self.report(UpdateScheduleRequest { damage, ..Default::default() }).await;
         }
@@ -103,7 +103,7 @@ impl Job {
             cuts_left -= 1;
             let mut cut = claim.guard(self.cut(cluster, retain_cut_id, last.as_deref())).await?;
             let written = async {
-                claim.guard(self.admit(&catalog, &mut cut, options)).await?;
+                claim.guard(self.check_for_rollback(&catalog, &mut cut, options)).await?;
                 let parent = parent.as_ref().map_err(String::clone);
                 let draft = Draft {
                     id: self.new_id(cut.wall_ms),
@@ -134,17 +134,22 @@ impl Job {
     /// Rejects a cut that lacks changes which an earlier backup has, as after a rollback of the
     /// cluster's disks, unless the operator accepts the loss. Then records the cut's time in the
     /// cluster, so that a later loss of its changes is detected.
-    async fn admit(&self, catalog: &Catalog, cut: &mut Cut, options: Options) -> Result<()> {
+    async fn check_for_rollback(
+        &self,
+        catalog: &Catalog,
+        cut: &mut Cut,
+        options: Options,
+    ) -> Result<()> {
         // Fails if the cut was taken on nodes that have missed a disaster recovery.
-        catalog.admit(cut.recoveries, cut.system_revision)?;
+        catalog.check_recoveries(cut.recoveries, cut.system_revision)?;
         let state = cut.state(catalog, self.source.list_schedules().await?);
         // Seeded bug: no keyspace is compared, so a rollback is accepted without consent.
         let is_wanted = &|_: &str| !defect!(SETBACK_ACCEPTED);
-        let evidence =
-            Evidence { catalog, at_ms: Some(u64::MAX), is_wanted, prefix: b"", schedules: &[] };
-        // `judge` compares the cut with the stored backups. Each *gap* in its result is data that
-        // the cut lacks, or may lack.
-        let mut verdict = judge(&state, &evidence).await;
+        let known_backups =
+            KnownBackups { catalog, at_ms: Some(u64::MAX), is_wanted, prefix: b"", schedules: &[] };
+        // Compare the cut with the stored backups. Each gap is data that the cut lacks, or may
+        // lack.
+        let mut verdict = find_gaps(&state, &known_backups).await;
         // An unreadable backup must not block this one: it is a reason to create another.
         verdict.gaps.retain(|gap| gap.backup.is_some());
         // The backups that have changes which the cluster has lost.
@@ -163,11 +168,11 @@ impl Job {
             ..Default::default()
         };
         let updated = self.source.update_schedule(request).await.unwrap_or_default().schedule;
-        cut.is_announced =
+        cut.is_recorded_in_advance =
             updated.is_some_and(|it| condition::of(&it).begun_cut_wall_ms >= cut.wall_ms);
         // The number of accepted rollbacks, which orders this backup after those that are ahead.
-        cut.setbacks =
-            state.lineage.setbacks + u64::from(ahead.is_some() || is_set_back(catalog, cut));
+        cut.rollbacks = state.lineage.rollbacks
+            + u64::from(ahead.is_some() || is_seeded_rollback(catalog, cut));
         let whole = if may_accept { "" } else { " for the whole cluster" };
         let remedy = format!(
             "The cluster's disks were set back, it is a copy, or a recovery has kept older data. \
@@ -208,7 +213,7 @@ impl Job {
         let reason = options
             .full
             .then_some("a full backup was requested")
-            .or(plan::obstacle(parent, cut, &self.scope, self.archive.key().map(Key::id)))
+            .or(plan::full_backup_reason(parent, cut, &self.scope, self.archive.key().map(Key::id)))
             .or(is_old.then_some("a new chain is due"));
         reason.map_or(Ok(parent), |reason| Err(reason.to_owned()))
     }
@@ -262,10 +267,10 @@ impl Job {
             let increment = parent.and_then(|parent| plan::increment(keyspace, parent));
             keyspaces.push(increment.unwrap_or_else(|| plan::base(keyspace)));
         }
-        let lost = copier.keyspaces(keyspaces.iter_mut().collect()).await?;
+        let compacted = copier.keyspaces(keyspaces.iter_mut().collect()).await?;
         let mut bases = Vec::new();
         for (keyspace, at_cut) in keyspaces.iter_mut().zip(&cut.keyspaces) {
-            if lost.contains(&keyspace.settings.id) {
+            if compacted.contains(&keyspace.settings.id) {
                 self.warn(format!(
                     "keyspace {:?} no longer has its changes since the last backup, so all its \
                      keys are copied; the times in between cannot be restored; for backups \
@@ -301,9 +306,9 @@ impl Job {
             cut_id: cut.id,
             system_revision: cut.system_revision,
             recoveries: cut.recoveries,
-            setbacks: cut.setbacks,
+            rollbacks: cut.rollbacks,
             has_lineage: true,
-            is_announced: cut.is_announced,
+            is_recorded_in_advance: cut.is_recorded_in_advance,
             ..Summary::default()
         }
     }
@@ -452,7 +457,7 @@ impl Job {
 }
 
 /// Returns whether the seeded defect lets a cut supersede a store that is ahead of it.
-fn is_set_back(catalog: &Catalog, cut: &Cut) -> bool {
+fn is_seeded_rollback(catalog: &Catalog, cut: &Cut) -> bool {
     let is_ahead = |newest: &&Backup| newest.summary.system_revision > cut.system_revision;
     defect!(SETBACK_ACCEPTED) && catalog.newest_first().first().is_some_and(is_ahead)
 }

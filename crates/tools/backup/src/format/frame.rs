@@ -33,7 +33,7 @@ const COMPRESSION_RATIO_MAX: usize = 256;
 
 /// The content of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum FrameKind {
     /// Length-delimited records.
     Records = 1,
     /// Records, the last of which has its value in the next frame.
@@ -53,16 +53,16 @@ pub struct Header {
 }
 
 /// A compressed frame that has not been appended to an object yet.
-pub struct Packed {
-    kind: Kind,
+pub struct CompressedFrame {
+    kind: FrameKind,
     plain_bytes: usize,
     content: Bytes,
 }
 
-/// The header of a frame. Nothing in it is trustworthy before [`Seal::open`] has succeeded.
+/// The header of a frame. Nothing in it is trustworthy before [`FrameCodec::open`] has succeeded.
 #[derive(Clone, Copy)]
 pub struct FrameHeader {
-    pub kind: Kind,
+    pub kind: FrameKind,
     stored_bytes: usize,
     plain_bytes: usize,
     is_compressed: bool,
@@ -70,7 +70,7 @@ pub struct FrameHeader {
 }
 
 /// Encrypts and checksums the frames of one object, which binds them to that object.
-pub struct Seal {
+pub struct FrameCodec {
     salt: Bytes,
     cipher: Option<LessSafeKey>,
 }
@@ -107,8 +107,8 @@ impl Header {
     }
 }
 
-impl Packed {
-    pub fn new(kind: Kind, plain: Bytes) -> Self {
+impl CompressedFrame {
+    pub fn new(kind: FrameKind, plain: Bytes) -> Self {
         let plain_bytes = plain.len();
         let compressed = lz4_flex::block::compress(&plain);
         let content = if compressed.len() < plain_bytes { compressed.into() } else { plain };
@@ -128,8 +128,13 @@ impl FrameHeader {
         let stored_bytes = rest.get_u32_le() as usize;
         let plain_bytes = rest.get_u32_le() as usize;
         let code = rest.get_u8();
-        let kinds =
-            [Kind::Records, Kind::RecordsBeforeValue, Kind::Value, Kind::Summary, Kind::Contents];
+        let kinds = [
+            FrameKind::Records,
+            FrameKind::RecordsBeforeValue,
+            FrameKind::Value,
+            FrameKind::Summary,
+            FrameKind::Contents,
+        ];
         let kind = kinds.into_iter().find(|kind| *kind as u8 == code);
         let compressed = rest.get_u8();
         let is_plausible = compressed <= 1
@@ -153,13 +158,13 @@ impl FrameHeader {
     }
 }
 
-impl Seal {
+impl FrameCodec {
     pub fn new(salt: &[u8], key: Option<&Key>) -> Self {
         Self { salt: Bytes::copy_from_slice(salt), cipher: key.map(|key| key.derive(salt)) }
     }
 
     /// Appends a frame to `object`, which holds all earlier bytes of the object.
-    pub fn append(&self, object: &mut Vec<u8>, frame: &Packed) {
+    pub fn append(&self, object: &mut Vec<u8>, frame: &CompressedFrame) {
         let offset = object.len();
         let header = FrameHeader {
             kind: frame.kind,

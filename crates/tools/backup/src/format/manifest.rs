@@ -20,8 +20,8 @@ use holdfast_wire::v1::{ExportUsersResponse, Keyspace};
 use prost::Message;
 
 use super::frame::{
-    FrameHeader, HEADER_BYTES, Header, Kind, MANIFEST_MAGIC, Packed, SALT_BYTES, Seal,
-    corrupt_frame,
+    CompressedFrame, FrameCodec, FrameHeader, FrameKind, HEADER_BYTES, Header, MANIFEST_MAGIC,
+    SALT_BYTES, corrupt_frame,
 };
 use super::{Key, KeyId, PackedCut, SpanPoint, cuts};
 use crate::{Error, Result};
@@ -99,17 +99,17 @@ pub struct Summary {
     /// The number of times that the operator has accepted a rollback of the cluster to a state
     /// older than the store. Version 0.3.0 counted rollbacks without the operator's consent.
     #[prost(uint64, tag = "17")]
-    pub setbacks: u64,
+    pub rollbacks: u64,
     /// The time after which the cluster expected the next backup, or 0.
     #[prost(uint64, tag = "18")]
     pub interval_ms: u64,
-    /// Whether `recoveries` and `setbacks` were recorded. Version 0.2.0 does not record them.
+    /// Whether `recoveries` and `rollbacks` were recorded. Version 0.2.0 does not record them.
     #[prost(bool, tag = "19")]
     pub has_lineage: bool,
     /// Whether the cluster had recorded the time of the cut before this manifest was written. If
     /// so, a cluster without that record has been rolled back.
     #[prost(bool, tag = "20")]
-    pub is_announced: bool,
+    pub is_recorded_in_advance: bool,
 }
 
 /// The keys that a backup is limited to.
@@ -264,9 +264,9 @@ pub struct Object {
 }
 
 /// A manifest whose header has been decoded.
-pub struct Opened<'a> {
+pub struct ManifestReader<'a> {
     pub key_id: Option<KeyId>,
-    seal: Seal,
+    codec: FrameCodec,
     content: &'a [u8],
     object: &'a str,
 }
@@ -289,9 +289,15 @@ impl Manifest {
         entropy.fill(&mut salt);
         let mut out = Vec::new();
         Header { key_id: self.key_id, salt }.encode(MANIFEST_MAGIC, &mut out);
-        let seal = Seal::new(&salt, key);
-        seal.append(&mut out, &Packed::new(Kind::Summary, self.summary.encode_to_vec().into()));
-        seal.append(&mut out, &Packed::new(Kind::Contents, self.contents.encode_to_vec().into()));
+        let codec = FrameCodec::new(&salt, key);
+        codec.append(
+            &mut out,
+            &CompressedFrame::new(FrameKind::Summary, self.summary.encode_to_vec().into()),
+        );
+        codec.append(
+            &mut out,
+            &CompressedFrame::new(FrameKind::Contents, self.contents.encode_to_vec().into()),
+        );
         Ok(out.into())
     }
 
@@ -300,9 +306,9 @@ impl Manifest {
     /// # Errors
     /// It is corrupt, is too new, or needs a key that is not among `keys`.
     pub fn decode(content: &[u8], keys: &[Key], object: &str) -> Result<Self> {
-        let opened = Opened::new(content, keys, object)?;
+        let opened = ManifestReader::new(content, keys, object)?;
         let (summary, offset) = opened.summary()?;
-        let (contents, end) = opened.part::<Contents>(Kind::Contents, offset)?;
+        let (contents, end) = opened.part::<Contents>(FrameKind::Contents, offset)?;
         if end != content.len() {
             return Err(Error::corrupt(object, format!("it continues after offset {end}")));
         }
@@ -325,11 +331,11 @@ impl Manifest {
     }
 }
 
-impl<'a> Opened<'a> {
+impl<'a> ManifestReader<'a> {
     pub fn new(content: &'a [u8], keys: &[Key], object: &'a str) -> Result<Self> {
         let Header { key_id, salt } = Header::decode(MANIFEST_MAGIC, content, object)?;
         let key = Key::find(keys, key_id, object)?;
-        Ok(Self { key_id, seal: Seal::new(&salt, key), content, object })
+        Ok(Self { key_id, codec: FrameCodec::new(&salt, key), content, object })
     }
 
     /// Returns the number of bytes from the start of the manifest that the summary needs.
@@ -339,7 +345,7 @@ impl<'a> Opened<'a> {
 
     /// Returns the summary, and the offset after it.
     pub fn summary(&self) -> Result<(Summary, usize)> {
-        self.part(Kind::Summary, HEADER_BYTES)
+        self.part(FrameKind::Summary, HEADER_BYTES)
     }
 
     fn frame_header(&self, offset: usize) -> Result<(FrameHeader, &[u8])> {
@@ -348,10 +354,10 @@ impl<'a> Opened<'a> {
         Ok((header.map_err(|problem| corrupt_frame(self.object, offset as u64, problem))?, frame))
     }
 
-    fn part<M: Message + Default>(&self, kind: Kind, offset: usize) -> Result<(M, usize)> {
+    fn part<M: Message + Default>(&self, kind: FrameKind, offset: usize) -> Result<(M, usize)> {
         let corrupt = |problem: &str| corrupt_frame(self.object, offset as u64, problem);
         let (header, frame) = self.frame_header(offset)?;
-        let plain = self.seal.open(offset as u64, header, frame).map_err(corrupt)?;
+        let plain = self.codec.open(offset as u64, header, frame).map_err(corrupt)?;
         // Decoding from a slice copies, so that a small field does not keep the whole frame.
         let part = M::decode(&*plain).ok().filter(|_| header.kind == kind);
         Ok((part.ok_or_else(|| corrupt("cannot be decoded"))?, offset + header.frame_bytes()))

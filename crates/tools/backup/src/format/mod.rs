@@ -37,7 +37,7 @@ pub use reader::{Objects, RunReader};
 pub use record::Record;
 pub use writer::Writer;
 
-pub(crate) use manifest::{MANIFEST_BYTES_MAX, Opened};
+pub(crate) use manifest::{MANIFEST_BYTES_MAX, ManifestReader};
 
 /// Maximum number of increments that follow a full backup.
 pub const INCREMENTS_MAX: u32 = 500;

@@ -13,7 +13,7 @@ use holdfast_model::limits::REQUEST_BYTES_MAX;
 use holdfast_wire::v1::{KeyVersion, SavedAuthRecord, SavedLease};
 use ring::digest::{Context, SHA256};
 
-use super::frame::{FRAME_HEADER_BYTES, FrameHeader, Kind, Seal, corrupt_frame};
+use super::frame::{FRAME_HEADER_BYTES, FrameCodec, FrameHeader, FrameKind, corrupt_frame};
 use super::{Extent, Key, MANIFEST, Object, Record, Run, SpanBackup, object_name};
 use crate::store::StoreError;
 use crate::{Archive, Error, Result};
@@ -191,7 +191,7 @@ impl<R: Record> RunReader<R> {
         let Some(mut record) = self.head.take() else { return Ok(None) };
         if std::mem::take(&mut self.is_value_next) {
             match (self.frames.next().await?, record.value_mut()) {
-                (Some((Kind::Value, content)), Some(value)) => *value = content,
+                (Some((FrameKind::Value, content)), Some(value)) => *value = content,
                 _ => return Err(self.frames.objects.mismatch("lacks a value")),
             }
         }
@@ -237,9 +237,9 @@ impl<R: Record> RunReader<R> {
             self.frames.skip_value().await?;
         }
         match self.frames.next().await? {
-            Some((kind @ (Kind::Records | Kind::RecordsBeforeValue), plain)) => {
+            Some((kind @ (FrameKind::Records | FrameKind::RecordsBeforeValue), plain)) => {
                 self.plain = plain;
-                self.is_before_value = kind == Kind::RecordsBeforeValue;
+                self.is_before_value = kind == FrameKind::RecordsBeforeValue;
                 Ok(true)
             }
             Some(_) => Err(self.frames.objects.mismatch("has a frame of the wrong kind")),
@@ -250,12 +250,12 @@ impl<R: Record> RunReader<R> {
 }
 
 impl Frames {
-    async fn next(&mut self) -> Result<Option<(Kind, Bytes)>> {
+    async fn next(&mut self) -> Result<Option<(FrameKind, Bytes)>> {
         let Some((extent, header)) = self.header().await? else { return Ok(None) };
         self.fill(extent, header.frame_bytes()).await?;
         let salt = &self.objects.object(extent.object as usize)?.salt;
-        let seal = Seal::new(salt, self.objects.key.as_ref());
-        let plain = seal.open(extent.offset, header, &self.buffer);
+        let codec = FrameCodec::new(salt, self.objects.key.as_ref());
+        let plain = codec.open(extent.offset, header, &self.buffer);
         let plain = plain.map_err(|problem| self.corrupt(extent, problem))?;
         self.advance(header.frame_bytes());
         Ok(Some((header.kind, plain)))
@@ -265,7 +265,7 @@ impl Frames {
     /// the next frame or the count of records.
     async fn skip_value(&mut self) -> Result<()> {
         match self.header().await? {
-            Some((_, header)) if header.kind == Kind::Value => {
+            Some((_, header)) if header.kind == FrameKind::Value => {
                 self.advance(header.frame_bytes());
                 Ok(())
             }

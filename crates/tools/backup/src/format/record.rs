@@ -7,7 +7,7 @@ use holdfast_wire::v1::{KeyVersion, SavedAuthRecord, SavedLease};
 use prost::Message;
 
 use super::FRAME_BYTES;
-use super::frame::{Kind, Packed};
+use super::frame::{CompressedFrame, FrameKind};
 
 /// A record of a run.
 pub trait Record: Message + Default + 'static {
@@ -46,23 +46,27 @@ impl Record for SavedAuthRecord {
 
 /// Packs `records` into frames. Large values are kept apart, so that a merge of many runs can look
 /// at the next key of each without holding its value.
-pub(super) fn pack<R: Record>(records: Vec<R>) -> Vec<Packed> {
+pub(super) fn pack<R: Record>(records: Vec<R>) -> Vec<CompressedFrame> {
     let mut frames = Vec::new();
     let mut plain = Vec::new();
     for mut record in records {
         let large = record.value_mut().filter(|value| value.len() > FRAME_BYTES);
         let large = large.map(std::mem::take);
         if !plain.is_empty() && plain.len() + record.encoded_len() > FRAME_BYTES {
-            frames.push(Packed::new(Kind::Records, std::mem::take(&mut plain).into()));
+            frames
+                .push(CompressedFrame::new(FrameKind::Records, std::mem::take(&mut plain).into()));
         }
         record.encode_length_delimited(&mut plain).expect("a vector grows");
         if let Some(value) = large {
-            frames.push(Packed::new(Kind::RecordsBeforeValue, std::mem::take(&mut plain).into()));
-            frames.push(Packed::new(Kind::Value, value));
+            frames.push(CompressedFrame::new(
+                FrameKind::RecordsBeforeValue,
+                std::mem::take(&mut plain).into(),
+            ));
+            frames.push(CompressedFrame::new(FrameKind::Value, value));
         }
     }
     if !plain.is_empty() {
-        frames.push(Packed::new(Kind::Records, plain.into()));
+        frames.push(CompressedFrame::new(FrameKind::Records, plain.into()));
     }
     frames
 }

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use tokio::sync::Semaphore;
 
-use super::frame::{DATA_MAGIC, Header, Packed, SALT_BYTES, Seal};
+use super::frame::{CompressedFrame, DATA_MAGIC, FrameCodec, Header, SALT_BYTES};
 use super::record::pack;
 use super::{Extent, Key, OBJECT_BYTES, Object, Record, Run, object_name};
 use crate::store::Store;
@@ -36,14 +36,14 @@ pub struct Writer {
     entropy: Arc<dyn Entropy>,
     object_bytes: usize,
     /// Locked because runs share the object that is being filled.
-    filling: Mutex<Filling>,
+    buffer: Mutex<WriteBuffer>,
     uploads: Arc<Semaphore>,
     /// Locked because the tasks that upload report here.
-    uploaded: Arc<Mutex<Uploaded>>,
+    uploaded: Arc<Mutex<UploadResults>>,
 }
 
 #[derive(Default)]
-struct Filling {
+struct WriteBuffer {
     open: Option<OpenObject>,
     /// The number of objects that were begun.
     count: usize,
@@ -53,12 +53,12 @@ struct OpenObject {
     index: usize,
     salt: [u8; SALT_BYTES],
     /// Encrypts and checksums the frames of this object.
-    seal: Seal,
+    codec: FrameCodec,
     content: Vec<u8>,
 }
 
 #[derive(Default)]
-struct Uploaded {
+struct UploadResults {
     objects: BTreeMap<usize, Object>,
     failure: Option<Error>,
 }
@@ -72,7 +72,7 @@ impl Writer {
             key: archive.key().cloned(),
             entropy,
             object_bytes: OBJECT_BYTES,
-            filling: Mutex::default(),
+            buffer: Mutex::default(),
             uploads: Arc::new(Semaphore::new(UPLOADS_MAX as usize)),
             uploaded: Arc::default(),
         }
@@ -102,14 +102,14 @@ impl Writer {
     /// # Errors
     /// As for [`Writer::append`].
     pub async fn finish(&self) -> Result<Vec<Object>> {
-        let last = self.filling.lock().open.take();
+        let last = self.buffer.lock().open.take();
         if let Some(object) = last {
             self.upload(object).await?;
         }
         drop(self.uploads.acquire_many(UPLOADS_MAX).await);
         self.check()?;
         let objects: Vec<Object> = self.uploaded.lock().objects.values().cloned().collect();
-        assert_eq!(objects.len(), self.filling.lock().count, "an append was abandoned");
+        assert_eq!(objects.len(), self.buffer.lock().count, "an append was abandoned");
         Ok(objects)
     }
 
@@ -117,7 +117,7 @@ impl Writer {
     /// leaves the rest to the pruning of old backups.
     pub async fn discard(&self) {
         drop(self.uploads.acquire_many(UPLOADS_MAX).await);
-        let count = self.filling.lock().count;
+        let count = self.buffer.lock().count;
         for index in 0..count {
             if self.store.delete(&self.name(index)).await.is_err() {
                 return;
@@ -126,19 +126,19 @@ impl Writer {
     }
 
     /// Adds `frames` to the open object, and returns the objects that have become full.
-    fn append_frames(&self, run: &mut Run, frames: Vec<Packed>) -> Vec<OpenObject> {
+    fn append_frames(&self, run: &mut Run, frames: Vec<CompressedFrame>) -> Vec<OpenObject> {
         let mut full = Vec::new();
-        let filling = &mut *self.filling.lock();
+        let buffer = &mut *self.buffer.lock();
         for frame in frames {
             let is_full =
                 |open: &mut OpenObject| open.content.len() + frame.bytes_max() > self.object_bytes;
-            full.extend(filling.open.take_if(is_full));
-            let open = filling.open.get_or_insert_with(|| {
-                filling.count += 1;
-                self.begin(filling.count - 1)
+            full.extend(buffer.open.take_if(is_full));
+            let open = buffer.open.get_or_insert_with(|| {
+                buffer.count += 1;
+                self.begin(buffer.count - 1)
             });
             let offset = open.content.len() as u64;
-            open.seal.append(&mut open.content, &frame);
+            open.codec.append(&mut open.content, &frame);
             let (object, bytes) = (open.index as u32, open.content.len() as u64 - offset);
             match run.extents.last_mut() {
                 Some(last) if last.object == object && last.offset + last.bytes == offset => {
@@ -156,7 +156,7 @@ impl Writer {
         // Most increments have one small object. Later ones are filled, and must not be copied.
         let mut content = Vec::with_capacity(if index == 0 { 0 } else { self.object_bytes });
         Header { key_id: self.key.as_ref().map(Key::id), salt }.encode(DATA_MAGIC, &mut content);
-        OpenObject { index, salt, seal: Seal::new(&salt, self.key.as_ref()), content }
+        OpenObject { index, salt, codec: FrameCodec::new(&salt, self.key.as_ref()), content }
     }
 
     async fn upload(&self, object: OpenObject) -> Result<()> {

@@ -17,26 +17,25 @@
 //!   cannot be read, and to order concurrent cuts that have the same system revision.
 //!
 //! A *cut* is a consistent state to which one can restore. A backup's `Summary` lists its `cuts`:
-//! all since the `previous` backup of its series (*schedule*), ending with its own. A [`Moment`] is
-//! a cut together with its backup. The [`Catalog`] lists the backups in a *store*, a directory or
-//! bucket.
+//! all since the `previous` backup of its series (*schedule*), ending with its own. The [`Catalog`]
+//! lists the backups in a *store*, a directory or bucket.
 
 mod search;
 mod sources;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use search::Search;
-pub(crate) use sources::Sources;
+pub(crate) use search::BackupSearch;
+pub(crate) use sources::RestoreSources;
 
 use crate::catalog::{Backup, Catalog, Moment};
 use crate::format::{Summary, backup_time_ms};
 use crate::{Error, Result};
 
 /// A recovery of the system range raises its revision to the wall time in microseconds. Ordinary
-/// writes reach neither a revision of `FLOOR_MIN` nor a jump of `FLOOR_STEP_MIN`.
-const FLOOR_MIN: u64 = 1_000_000_000_000_000;
-const FLOOR_STEP_MIN: u64 = 10_000_000;
+/// writes reach neither a revision of `RECOVERY_REVISION_MIN` nor a jump of `RECOVERY_JUMP_MIN`.
+const RECOVERY_REVISION_MIN: u64 = 1_000_000_000_000_000;
+const RECOVERY_JUMP_MIN: u64 = 10_000_000;
 
 /// One branch of a cluster's history. A higher lineage has replaced the end of a lower one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,13 +44,13 @@ pub struct Lineage {
     pub recoveries: u64,
     /// The number of times that the operator has accepted a rollback of the cluster to a state
     /// older than its backups.
-    pub setbacks: u64,
+    pub rollbacks: u64,
 }
 
 impl Summary {
     /// Returns the history that the backup belongs to.
     pub fn lineage(&self) -> Lineage {
-        Lineage { recoveries: self.recoveries, setbacks: self.setbacks }
+        Lineage { recoveries: self.recoveries, rollbacks: self.rollbacks }
     }
 
     /// Returns a value that is higher for a newer backup. Only concurrent cuts have the same system
@@ -63,7 +62,8 @@ impl Summary {
     /// Returns whether the revisions show a recovery between `system_revision` and this backup.
     /// Recoveries are not counted below cluster version 6.
     fn is_recovered_since(&self, system_revision: u64) -> bool {
-        self.system_revision >= FLOOR_MIN.max(system_revision.saturating_add(FLOOR_STEP_MIN))
+        self.system_revision
+            >= RECOVERY_REVISION_MIN.max(system_revision.saturating_add(RECOVERY_JUMP_MIN))
     }
 }
 
@@ -97,15 +97,15 @@ impl Catalog {
 
     /// Returns the lineage that a cluster with this many `recoveries` has in the store.
     pub(crate) fn lineage_of(&self, recoveries: u64) -> Lineage {
-        let setbacks = self.newest_first().first().map_or(0, |newest| newest.summary.setbacks);
-        Lineage { recoveries, setbacks }
+        let rollbacks = self.newest_first().first().map_or(0, |newest| newest.summary.rollbacks);
+        Lineage { recoveries, rollbacks }
     }
 
     /// Checks a cut that was taken after this catalog was loaded.
     ///
     /// # Errors
     /// [`Error::Invalid`]: the cut was taken on nodes that have missed a recovery.
-    pub(crate) fn admit(&self, recoveries: u64, system_revision: u64) -> Result<()> {
+    pub(crate) fn check_recoveries(&self, recoveries: u64, system_revision: u64) -> Result<()> {
         let newest = self.newest_first().first().map(|backup| &backup.summary);
         let newest = newest.filter(|one| one.recoveries == recoveries);
         if recoveries < self.recoveries()
@@ -122,7 +122,11 @@ impl Catalog {
     }
 
     /// Returns an error if an unreadable or ambiguous backup may have a newer cut than `found`.
-    pub(crate) fn uncertainty(&self, found: Option<Moment<'_>>, at_ms: u64) -> Option<Error> {
+    pub(crate) fn possible_newer_cut(
+        &self,
+        found: Option<Moment<'_>>,
+        at_ms: u64,
+    ) -> Option<Error> {
         let unreadable = |after_ms, until_ms| {
             self.backup(self.unreadable_between(after_ms, until_ms).max()?).err()
         };
@@ -176,7 +180,8 @@ impl Catalog {
         at_ms: u64,
         is_suitable: impl Fn(&Moment<'_>) -> bool,
     ) -> Option<Moment<'_>> {
-        let order = |moment: &Moment<'_>| (moment.backup.summary.lineage(), moment.cut.wall_ms);
+        let order =
+            |backup_cut: &Moment<'_>| (backup_cut.backup.summary.lineage(), backup_cut.cut.wall_ms);
         let mut best: Option<Moment<'_>> = None;
         for backup in self.newest_first() {
             let mut moments = backup.summary.cuts.iter().map(|cut| Moment { backup, cut });
@@ -186,7 +191,7 @@ impl Catalog {
             if best.is_none_or(|best| order(&best) < order(&found)) {
                 best = Some(found);
             }
-            if found.is_backup() {
+            if found.is_own_cut() {
                 break;
             }
         }
@@ -202,7 +207,7 @@ pub(crate) fn inherit_lineages(backups: &mut [Backup]) {
         if summary.has_lineage {
             newest = newest.max((summary.lineage(), summary.system_revision));
         } else if summary.system_revision >= newest.1 {
-            (summary.recoveries, summary.setbacks) = (newest.0.recoveries, newest.0.setbacks);
+            (summary.recoveries, summary.rollbacks) = (newest.0.recoveries, newest.0.rollbacks);
         }
     }
 }

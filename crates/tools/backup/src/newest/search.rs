@@ -5,33 +5,32 @@
 //! *salvage* of Wednesday: an emergency backup, read from single replicas without a quorum. A file
 //! (*object*) of Tuesday's backup is corrupt. If skipping is allowed, Monday's backup becomes the
 //! *base*, and the salvage is used for the shards of which it has newer data. The result,
-//! `Sources`, has both.
+//! `RestoreSources`, has both.
 //!
 //! Terms:
-//! * A *cut* is a consistent state of the cluster. A [`Moment`] is a cut with the backup that
-//!   records it, and a `Snapshot` reads one keyspace at a cut. The [`Catalog`] lists the backups.
+//! * A *cut* is a consistent state of the cluster. A `Snapshot` reads one keyspace at a cut. The
+//!   [`Catalog`] lists the backups.
 //! * A *span* is an interval of key hashes, such as that of one shard.
 //! * The *system range* is the shard with the cluster's settings and users.
 //! * A backup's `lineage` counts the disaster recoveries and rollbacks of the cluster before it.
 //!   Its `rank` orders backups from old to new: by lineage, then by the revision of the system
 //!   range, then by time.
-//! * The `culprit` of an error is the backup that contains the faulty object.
 
 use std::collections::BTreeSet;
 
 use holdfast_env::defect;
 use holdfast_model::Span;
 
-use super::Sources;
+use super::RestoreSources;
 use crate::catalog::{Catalog, Moment};
 use crate::format::KeyspaceSummary;
 use crate::{Error, Result, Snapshot};
 
 /// The condition that a cut has to meet.
-pub(crate) type Suitable<'s> = &'s (dyn Fn(&Moment<'_>) -> bool + Sync);
+pub(crate) type CutFilter<'s> = &'s (dyn Fn(&Moment<'_>) -> bool + Sync);
 
 /// The criteria of one search, and the errors that it has skipped.
-pub(crate) struct Search<'a, 's> {
+pub(crate) struct BackupSearch<'a, 's> {
     pub catalog: &'a Catalog,
     /// The keyspaces, and the part of each, that are needed.
     pub is_wanted: &'s (dyn Fn(&KeyspaceSummary) -> bool + Sync),
@@ -46,7 +45,7 @@ pub(crate) struct Search<'a, 's> {
     pub skipped: Vec<Error>,
 }
 
-impl<'a> Search<'a, '_> {
+impl<'a> BackupSearch<'a, '_> {
     /// Records why a backup is skipped, or returns the error if skipping is not allowed.
     pub fn skip(&mut self, error: Error) -> Result<()> {
         if !self.may_skip {
@@ -57,7 +56,7 @@ impl<'a> Search<'a, '_> {
     }
 
     /// Returns the *base* of a restore: the newest undamaged cut, or a salvage if there is none.
-    pub async fn base(&mut self, is_suitable: Suitable<'_>) -> Result<Option<Moment<'a>>> {
+    pub async fn base(&mut self, is_suitable: CutFilter<'_>) -> Result<Option<Moment<'a>>> {
         let catalog = self.catalog;
         let mut skipped: BTreeSet<&str> = BTreeSet::new();
         let mut failed: Option<(Moment<'_>, Error)> = None;
@@ -73,8 +72,8 @@ impl<'a> Search<'a, '_> {
                 return Ok(found.into_iter().chain(salvage).max_by_key(|one| one.cut.wall_ms));
             }
             // Falling back to another backup of the same cut loses no data.
-            if let Some((moment, error)) = failed.take()
-                && found.is_none_or(|found| !found.is_same_cut(&moment))
+            if let Some((backup_cut, error)) = failed.take()
+                && found.is_none_or(|found| !found.is_same_cut(&backup_cut))
             {
                 self.skip(error)?;
             }
@@ -82,13 +81,17 @@ impl<'a> Search<'a, '_> {
             let Err(error) = self.check(found).await else { return Ok(Some(found)) };
             skipped.insert(&found.backup.summary.id);
             // Also skip the backup with the faulty object, and the increments that build on it.
-            skipped.extend(catalog.dependents(catalog.culprit(&error)));
+            skipped.extend(catalog.dependents(catalog.faulty_backup(&error)));
             failed = Some((found, error));
         }
     }
 
     /// Returns `base` with the undamaged salvages that have newer data of the keys with `prefix`.
-    pub async fn with_salvages(&mut self, base: Moment<'a>, prefix: &[u8]) -> Result<Sources<'a>> {
+    pub async fn with_salvages(
+        &mut self,
+        base: Moment<'a>,
+        prefix: &[u8],
+    ) -> Result<RestoreSources<'a>> {
         let mut salvages: Vec<Moment<'a>> = self.salvages().collect();
         salvages.retain(|Moment { backup, .. }| {
             backup.summary.id != base.backup.summary.id
@@ -97,27 +100,28 @@ impl<'a> Search<'a, '_> {
                 && prefix.starts_with(&backup.summary.scope.prefix)
         });
         loop {
-            let error = match self.combine(Sources::new(self.catalog, base, salvages.clone())).await
-            {
-                Ok(sources) => return Ok(sources),
-                Err(error) => error,
-            };
-            let culprit = self.catalog.culprit(&error);
-            let at = salvages.iter().position(|one| Some(&*one.backup.summary.id) == culprit);
+            let error =
+                match self.combine(RestoreSources::new(self.catalog, base, salvages.clone())).await
+                {
+                    Ok(sources) => return Ok(sources),
+                    Err(error) => error,
+                };
+            let faulty_backup = self.catalog.faulty_backup(&error);
+            let at = salvages.iter().position(|one| Some(&*one.backup.summary.id) == faulty_backup);
             salvages.remove(at.ok_or_else(|| error.clone())?);
             self.skip(error)?;
         }
     }
 
-    /// Checks that the wanted objects of `moment` exist. It also reads them if a fallback to an
+    /// Checks that the wanted objects of `backup_cut` exist. It also reads them if a fallback to an
     /// older backup is allowed, or if damage is recorded, which may be repaired or affect other
     /// keys.
-    pub async fn check(&self, moment: Moment<'_>) -> Result<()> {
-        let reads = self.may_skip || self.catalog.damage(&moment.backup.summary.id).is_some();
+    pub async fn check(&self, backup_cut: Moment<'_>) -> Result<()> {
+        let reads = self.may_skip || self.catalog.damage(&backup_cut.backup.summary.id).is_some();
         let mut checked = BTreeSet::new();
-        for keyspace in moment.keyspaces() {
+        for keyspace in backup_cut.keyspaces() {
             if (self.is_wanted)(keyspace) {
-                let snapshot = Snapshot::open(self.catalog, moment, keyspace.id).await?;
+                let snapshot = Snapshot::open(self.catalog, backup_cut, keyspace.id).await?;
                 snapshot.check_objects(&mut checked).await?;
                 if reads {
                     snapshot.read_back(self.span).await?;
@@ -128,7 +132,7 @@ impl<'a> Search<'a, '_> {
     }
 
     /// Drops the salvages that add nothing, and checks the others.
-    async fn combine(&self, mut sources: Sources<'a>) -> Result<Sources<'a>> {
+    async fn combine(&self, mut sources: RestoreSources<'a>) -> Result<RestoreSources<'a>> {
         if sources.salvages.is_empty() {
             return Ok(sources);
         }
@@ -148,7 +152,7 @@ impl<'a> Search<'a, '_> {
     }
 
     fn salvages(&self) -> impl Iterator<Item = Moment<'a>> {
-        let moments = self.catalog.backups().iter().map(|backup| backup.moment());
+        let moments = self.catalog.backups().iter().map(|backup| backup.own_cut());
         moments.filter(|one| one.backup.summary.is_salvage && one.cut.wall_ms <= self.at_ms)
     }
 }

@@ -2,7 +2,7 @@
 //! keys.
 //!
 //! The main source, the *base*, is usually a *cut*: a consistent state that a backup has recorded.
-//! A [`Moment`] is a cut with its backup. Two kinds of backups can supplement the base:
+//! Two kinds of backups can supplement the base:
 //! * A *salvage* is an emergency backup of the replicas that remained after the loss of a quorum.
 //!   It can have newer data for some *spans*, which are intervals of the *ring* of all key hashes.
 //! * An *earlier* backup supplies a keyspace that the cut is `lacking`, for example because the
@@ -27,14 +27,14 @@ use crate::format::{KeyspaceSummary, format_time};
 use crate::merge::overlap;
 use crate::{Error, Result, Snapshot};
 
-/// The number of latest salvages that [`Sources::find`] considers.
+/// The number of latest salvages that [`RestoreSources::find`] considers.
 const SALVAGES_MAX: usize = 16;
-/// The number of low bits of [`Sources::hash`] that depend on the backups in `earlier`.
+/// The number of low bits of [`RestoreSources::hash`] that depend on the backups in `earlier`.
 const EARLIER_BITS: u32 = 16;
 
 /// The backups that some keys are read from.
 #[derive(Clone, Debug)]
-pub(crate) struct Sources<'a> {
+pub(crate) struct RestoreSources<'a> {
     /// A cut, or a salvage if the store has none.
     pub base: Moment<'a>,
     /// The salvages that have newer data than that.
@@ -43,7 +43,7 @@ pub(crate) struct Sources<'a> {
     pub earlier: Vec<(&'a KeyspaceSummary, Moment<'a>)>,
 }
 
-impl<'a> Sources<'a> {
+impl<'a> RestoreSources<'a> {
     pub fn new(catalog: &'a Catalog, base: Moment<'a>, salvages: Vec<Moment<'a>>) -> Self {
         let own = &base.backup.summary;
         let earlier = base.cut.lacking_ids.iter().filter_map(|id| {
@@ -51,17 +51,19 @@ impl<'a> Sources<'a> {
                 let summary = &backup.summary;
                 let keyspace = summary.keyspaces.iter().find(|one| one.id == *id)?;
                 let fits = summary.rank() < own.rank() && summary.scope.prefix == own.scope.prefix;
-                (fits && catalog.damage(&summary.id).is_none()).then(|| (keyspace, backup.moment()))
+                (fits && catalog.damage(&summary.id).is_none())
+                    .then(|| (keyspace, backup.own_cut()))
             })
         });
         let earlier = earlier.filter(|(keyspace, _)| base.cut.lacking.contains(&keyspace.name));
         Self { base, salvages, earlier: earlier.collect() }
     }
 
-    /// Returns the sources with this [`Sources::hash`], even if the store has newer backups by now.
+    /// Returns the sources with this [`RestoreSources::hash`], even if the store has newer backups
+    /// by now.
     pub fn find(catalog: &'a Catalog, hash: u64) -> Option<Self> {
         let moments = catalog.moments();
-        let all = moments.iter().rev().filter(|moment| moment.backup.summary.is_salvage);
+        let all = moments.iter().rev().filter(|backup_cut| backup_cut.backup.summary.is_salvage);
         let all: Vec<Moment<'a>> = all.take(SALVAGES_MAX).copied().collect();
         let bases = moments.iter().map(|one| (cut_hash(one) >> EARLIER_BITS, *one));
         let bases: BTreeMap<_, _> = bases.collect();
@@ -77,7 +79,7 @@ impl<'a> Sources<'a> {
     /// Returns a hash of the cuts and their backups. A restore stores it in the cluster, so that it
     /// can continue from the same sources after an interruption.
     pub fn hash(&self) -> u64 {
-        let earlier = self.earlier.iter().map(|(_, moment)| cut_hash(moment));
+        let earlier = self.earlier.iter().map(|(_, backup_cut)| cut_hash(backup_cut));
         let earlier = earlier.fold(0, u64::wrapping_add) % (1 << EARLIER_BITS);
         cut_hash(&self.base) ^ salvages_hash(&self.salvages) ^ earlier
     }
@@ -152,9 +154,9 @@ impl<'a> Sources<'a> {
     async fn open_each(&self, catalog: &Catalog, id: u64) -> Result<Vec<(Moment<'a>, Snapshot)>> {
         let mut opened = Vec::new();
         let earlier = self.earlier.iter().filter(|(keyspace, _)| keyspace.id == id);
-        for moment in earlier.map(|(_, moment)| *moment).chain(self.by_rank()) {
-            if moment.keyspaces().iter().any(|keyspace| keyspace.id == id) {
-                opened.push((moment, Snapshot::open(catalog, moment, id).await?));
+        for backup_cut in earlier.map(|(_, backup_cut)| *backup_cut).chain(self.by_rank()) {
+            if backup_cut.keyspaces().iter().any(|keyspace| keyspace.id == id) {
+                opened.push((backup_cut, Snapshot::open(catalog, backup_cut, id).await?));
             }
         }
         if opened.is_empty() {
@@ -177,7 +179,7 @@ fn newest_parts(sources: &[(Moment<'_>, Snapshot)]) -> Vec<(Span, usize)> {
             let (Moment { backup, .. }, snapshot) = &sources[*index];
             let has_data = !missing[*index].iter().any(|span| span.contains(start));
             let revision = snapshot.point_at(start).revision;
-            (has_data, backup.summary.setbacks, revision, !backup.summary.is_salvage)
+            (has_data, backup.summary.rollbacks, revision, !backup.summary.is_salvage)
         });
         let newest = newest.expect("there is a source");
         match parts.last_mut() {
@@ -188,8 +190,8 @@ fn newest_parts(sources: &[(Moment<'_>, Snapshot)]) -> Vec<(Span, usize)> {
     parts
 }
 
-fn cut_hash(moment: &Moment<'_>) -> u64 {
-    xxh3_64_with_seed(moment.backup.summary.id.as_bytes(), moment.cut.wall_ms)
+fn cut_hash(backup_cut: &Moment<'_>) -> u64 {
+    xxh3_64_with_seed(backup_cut.backup.summary.id.as_bytes(), backup_cut.cut.wall_ms)
 }
 
 /// The rotation distinguishes a salvage that is the base from one that is not.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use holdfast_model::{Span, position};
 
-use super::Sources;
+use super::RestoreSources;
 use crate::format::{MANIFEST, Manifest, SpanBackup};
 use crate::prune;
 use crate::restore::RangeSource;
@@ -26,7 +26,7 @@ async fn full(chain: &mut Chain, edit: impl FnOnce(&mut Manifest)) -> String {
 
 async fn ranked(chain: &mut Chain, place: (u64, u64, u64)) -> String {
     full(chain, |Manifest { summary, .. }| {
-        (summary.recoveries, summary.setbacks, summary.system_revision) = place;
+        (summary.recoveries, summary.rollbacks, summary.system_revision) = place;
         summary.has_lineage = true;
     })
     .await
@@ -52,8 +52,10 @@ async fn lost_nodes_are_refused() {
     let mut chain = Chain::new(1, 1);
     ranked(&mut chain, (1, 4, 50)).await;
     let catalog = chain.catalog().await;
-    assert!(catalog.admit(0, 99).is_err());
-    assert!([(1, 50), (1, 49), (2, 49)].iter().all(|at| catalog.admit(at.0, at.1).is_ok()));
+    assert!(catalog.check_recoveries(0, 99).is_err());
+    assert!(
+        [(1, 50), (1, 49), (2, 49)].iter().all(|at| catalog.check_recoveries(at.0, at.1).is_ok())
+    );
 }
 
 #[tokio::test]
@@ -80,8 +82,8 @@ async fn each_span_comes_from_the_newest_source_that_has_it() {
         let catalog = chain.catalog().await;
         let mut salvages = catalog.moments();
         salvages.retain(|one| one.backup.summary.is_salvage);
-        let sources = Sources::new(&catalog, catalog.newest_first()[0].moment(), salvages);
-        let sources = Sources::find(&catalog, sources.hash()).unwrap();
+        let sources = RestoreSources::new(&catalog, catalog.newest_first()[0].own_cut(), salvages);
+        let sources = RestoreSources::find(&catalog, sources.hash()).unwrap();
         let snapshot = sources.open(&catalog, KEYSPACE_ID).await.unwrap();
         assert_eq!(snapshot.missing_spans(), []);
         snapshot.read_back(Span::ALL).await.unwrap();
@@ -133,12 +135,12 @@ async fn backups_without_a_lineage_inherit_one_or_leave_the_choice_open() {
     full(&mut chain, at(5_000)).await;
     full(&mut chain, at(1_000)).await;
     let catalog = chain.catalog().await;
-    let doubt = catalog.uncertainty(catalog.newest_readable(u64::MAX, |_| true), u64::MAX);
+    let doubt = catalog.possible_newer_cut(catalog.newest_readable(u64::MAX, |_| true), u64::MAX);
     assert!(doubt.unwrap().to_string().contains("set back"));
 
     // A recovery that was not counted, and a backup of the lost nodes.
     let recovered = full(&mut chain, at(FLOOR)).await;
-    assert!(chain.catalog().await.admit(0, 6_000).is_err());
+    assert!(chain.catalog().await.check_recoveries(0, 6_000).is_err());
     full(&mut chain, at(6_000)).await;
     assert_eq!(find(chain.catalog().await).await.unwrap().unwrap().backup, recovered);
 
@@ -159,7 +161,7 @@ async fn unreadable_backup_hides_the_cuts_before_its_own() {
     let catalog = chain.catalog().await;
     let is_hidden = [2, 3, 4].map(|cut| {
         let at_ms = chain.cuts[cut].wall_ms;
-        catalog.uncertainty(catalog.newest_readable(at_ms, |_| true), at_ms).is_some()
+        catalog.possible_newer_cut(catalog.newest_readable(at_ms, |_| true), at_ms).is_some()
     });
     assert_eq!(is_hidden, [false, false, true]);
 }

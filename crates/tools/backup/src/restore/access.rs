@@ -56,7 +56,7 @@ pub(super) struct TargetCluster<'a> {
 }
 
 /// The import of the users of a backup.
-pub(super) struct Import {
+pub(super) struct UsersImport {
     pub users: Users,
     /// The response that the cluster is expected to give.
     pub expected: ImportUsersResponse,
@@ -67,8 +67,9 @@ pub(super) struct Import {
 impl TargetCluster<'_> {
     /// Decides how the users of `manifest` are imported. A cluster keeps its current users instead
     /// of those from its own older backups, so that a rollback of data revives no credentials.
-    pub async fn import(&self, manifest: &Manifest) -> Result<Import> {
-        let mut import = Import { users: Users::None, expected: <_>::default(), left_out: None };
+    pub async fn import(&self, manifest: &Manifest) -> Result<UsersImport> {
+        let mut import =
+            UsersImport { users: Users::None, expected: <_>::default(), left_out: None };
         let saved = manifest.contents.users.as_ref().filter(|saved| !saved.content.is_empty());
         let Some(saved) = saved else { return Ok(import) };
         let imported =
@@ -80,7 +81,7 @@ impl TargetCluster<'_> {
         };
         let is_own = cluster_name(&self.map.cluster_id) == manifest.summary.cluster;
         // Whether the backup has changes that the cluster has lost.
-        let is_newer = self.loss.is_some_and(|past| past.has_forgotten(&manifest.summary));
+        let is_newer = self.loss.is_some_and(|past| past.has_lost_changes_of(&manifest.summary));
         import.users = Users::Kept;
         match present {
             Some(own) if tenants::are_equal(&own.content, &saved.content) => {}
@@ -120,7 +121,7 @@ impl TargetCluster<'_> {
         // The restore of a single selected keyspace imports no users.
         let import = match plan.options.selection {
             None => self.import(manifest).await?,
-            Some(_) => Import { users: Users::None, expected: <_>::default(), left_out: None },
+            Some(_) => UsersImport { users: Users::None, expected: <_>::default(), left_out: None },
         };
         let mut left_out = Vec::from_iter(import.left_out);
         (plan.users, plan.conflicts) = (import.users, import.expected.conflicts);

@@ -2,7 +2,7 @@
 //! them.
 //!
 //! The backup is divided into *spans*, intervals of key hashes, which need not match those of the
-//! `Target` ranges. To read all data only once, overlapping spans and ranges form a *group*. For
+//! target ranges. To read all data only once, overlapping spans and ranges form a *group*. For
 //! example, the backup has 0..50 and 50..100, and the ranges own 0..25, 25..50 and 50..100. The
 //! first span and the first two ranges are one group, and the rest is another. Groups share
 //! nothing, and are filled concurrently:
@@ -11,7 +11,7 @@
 //!    interrupted restore continues there. Its `Stage` is leases, then keys, then etcd's users.
 //! 2. Read the group's spans in order from the `Snapshot`, the backed-up keyspace. That merges its
 //!    *layers*: a full backup and the increments after it.
-//! 3. Pass each record to the `Packer` of its range, which builds batches for a sender to import.
+//! 3. Pass each record to the `Batcher` of its range, which builds batches for a sender to import.
 //!
 //! Finally each range's data is compared with the *digest* in its cursor, a count and hash of the
 //! imported records.
@@ -23,8 +23,8 @@ use holdfast_wire::v1::KeyVersion;
 use tokio::sync::Semaphore;
 
 use super::cursor::{Cursor, RestoreId, Stage};
-use super::import::{BatchLimits, Packer, QUEUED_BYTES_MAX, TtlOrigin, pipeline};
-use super::target::{Ranges, Target};
+use super::import::{BatchLimits, Batcher, QUEUED_BYTES_MAX, TtlOrigin, pipeline};
+use super::target::{RangeClient, TargetRange};
 use super::{Observer, Step};
 use crate::merge::{self, MERGES_MAX, MemoryBudget, overlap};
 use crate::snapshot::detached;
@@ -41,7 +41,7 @@ const READS_IN_FLIGHT: usize = 4;
 /// The inputs for filling the ranges of one keyspace.
 pub(super) struct Fill<'a> {
     /// The client for requests to the ranges.
-    pub ranges: &'a dyn Ranges,
+    pub ranges: &'a dyn RangeClient,
     /// The keyspace as the backup has it.
     pub snapshot: &'a Snapshot,
     pub restore: RestoreId,
@@ -55,7 +55,7 @@ pub(super) struct Fill<'a> {
 
 /// The numbers of keys of a complete import, by all processes that have worked on it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Filled {
+pub(super) struct FillCounts {
     pub keys: u64,
     /// Those that were not imported, because their lease ended before a backup could list it.
     pub left_out: u64,
@@ -69,16 +69,16 @@ struct Budget {
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Group {
+struct FillGroup {
     /// The spans of the backup.
     sources: Vec<Span>,
     /// The ranges of the cluster that they overlap.
-    targets: Vec<Target>,
+    targets: Vec<TargetRange>,
 }
 
 impl Fill<'_> {
     /// Continues at the cursors of `targets`, which are sorted. Returns once all are verified.
-    pub async fn run(&self, targets: &[Target]) -> Result<Filled> {
+    pub async fn run(&self, targets: &[TargetRange]) -> Result<FillCounts> {
         let groups = groups(&self.snapshot.sources(), targets);
         let sources = groups.iter().flat_map(|group| &group.sources);
         let versions = sources.map(|span| merge::versions(self.snapshot.layers(), *span)).sum();
@@ -89,7 +89,7 @@ impl Fill<'_> {
         for group in &groups {
             imports.push(self.import(group, &budget));
         }
-        let imported: Vec<Vec<(Target, Cursor)>> =
+        let imported: Vec<Vec<(TargetRange, Cursor)>> =
             stream::iter(imports).buffer_unordered(MERGES_MAX).try_collect().await?;
         let keys = imported.iter().flatten().map(|(_, cursor)| cursor.digest.entries).sum();
         let left_out = imported.iter().flatten().map(|(_, cursor)| cursor.left_out).sum();
@@ -99,11 +99,15 @@ impl Fill<'_> {
             checks.push(target.verify(self.ranges, cursor, self.observer));
         }
         stream::iter(checks).buffer_unordered(READS_IN_FLIGHT).try_collect::<()>().await?;
-        Ok(Filled { keys, left_out })
+        Ok(FillCounts { keys, left_out })
     }
 
     /// Imports what the ranges of a group lack, and returns their cursors.
-    async fn import(&self, group: &Group, budget: &Budget) -> Result<Vec<(Target, Cursor)>> {
+    async fn import(
+        &self,
+        group: &FillGroup,
+        budget: &Budget,
+    ) -> Result<Vec<(TargetRange, Cursor)>> {
         let mut probes = Vec::new();
         for target in &group.targets {
             probes.push(target.probe(self.ranges));
@@ -117,55 +121,59 @@ impl Fill<'_> {
             // TTLs count from the *cut*, the instant whose state the backup has.
             TtlOrigin::Cut(self.snapshot.wall_ms())
         };
-        let mut packers = Vec::new();
+        let mut batchers = Vec::new();
         let mut senders = Vec::new();
         for (target, state) in group.targets.iter().zip(states) {
             let cursor = target.cursor(&state, self.restore)?;
-            let (packer, sender) = pipeline(*target, (state, cursor), limits, &budget.queues);
-            packers.push(packer);
+            let (batcher, sender) = pipeline(*target, (state, cursor), limits, &budget.queues);
+            batchers.push(batcher);
             senders.push(sender.run(self.ranges, origin));
         }
-        let packing = self.pack(&group.sources, packers, &budget.merges);
+        let packing = self.pack(&group.sources, batchers, &budget.merges);
         Ok(try_join(packing, try_join_all(senders)).await?.0)
     }
 
-    /// Reads the leases, keys and etcd users of `sources`, and passes each to the [`Packer`] that
+    /// Reads the leases, keys and etcd users of `sources`, and passes each to the [`Batcher`] that
     /// builds the batches of its range.
     async fn pack(
         &self,
         sources: &[Span],
-        mut packers: Vec<Packer<'_>>,
+        mut batchers: Vec<Batcher<'_>>,
         memory: &MemoryBudget,
-    ) -> Result<Vec<(Target, Cursor)>> {
+    ) -> Result<Vec<(TargetRange, Cursor)>> {
         let mut leases = Vec::new();
-        if packers.iter().any(|packer| packer.cursor.stage <= Stage::Keys) {
-            leases = self.pack_leases(sources, &mut packers).await?;
+        if batchers.iter().any(|batcher| batcher.cursor.stage <= Stage::Keys) {
+            leases = self.pack_leases(sources, &mut batchers).await?;
         }
         for source in sources {
             let mut unread = merge::versions(self.snapshot.layers(), *source);
-            if !packers.iter().all(|packer| packer.cursor.is_past(Stage::Keys, source.start)) {
+            if !batchers.iter().all(|batcher| batcher.cursor.is_past(Stage::Keys, source.start)) {
                 let _memory = memory.reserve(self.snapshot.layers(), *source).await;
-                unread -= self.pack_keys(*source, &leases, &mut packers).await?;
+                unread -= self.pack_keys(*source, &leases, &mut batchers).await?;
             }
             self.observer.advanced(unread);
         }
         // Only an etcd keyspace has users, and it has a single range.
-        if let [packer] = packers.as_mut_slice() {
+        if let [batcher] = batchers.as_mut_slice() {
             let mut records = self.snapshot.auth();
             while let Some(record) = records.next().await? {
-                packer.auth(record).await;
+                batcher.auth(record).await;
             }
-            packer.flush().await;
+            batcher.flush().await;
         }
         let mut cursors = Vec::new();
-        for packer in packers {
-            cursors.push((packer.target, packer.finish().await));
+        for batcher in batchers {
+            cursors.push((batcher.target, batcher.finish().await));
         }
         Ok(cursors)
     }
 
     /// Returns the sorted IDs of the leases of `sources`.
-    async fn pack_leases(&self, sources: &[Span], packers: &mut [Packer<'_>]) -> Result<Vec<u64>> {
+    async fn pack_leases(
+        &self,
+        sources: &[Span],
+        batchers: &mut [Batcher<'_>],
+    ) -> Result<Vec<u64>> {
         let (Some(first), Some(last)) = (sources.first(), sources.last()) else {
             return Ok(Vec::new());
         };
@@ -173,12 +181,12 @@ impl Fill<'_> {
         let mut ids = Vec::new();
         while let Some(lease) = leases.next().await? {
             ids.push(lease.id);
-            if let Some(owner) = owner(packers, LeaseId(lease.id).position()) {
-                packers[owner].lease(lease).await;
+            if let Some(owner) = owner(batchers, LeaseId(lease.id).position()) {
+                batchers[owner].lease(lease).await;
             }
         }
-        for packer in packers {
-            packer.flush().await;
+        for batcher in batchers {
+            batcher.flush().await;
         }
         Ok(ids)
     }
@@ -188,14 +196,14 @@ impl Fill<'_> {
         &self,
         source: Span,
         leases: &[u64],
-        packers: &mut [Packer<'_>],
+        batchers: &mut [Batcher<'_>],
     ) -> Result<u64> {
         let mut merge = self.snapshot.merge(source).await?;
         let mut reported = 0;
         loop {
             let lacks = |key: &[u8], position| {
-                let owner = owner(packers, position).map(|owner| &packers[owner]);
-                owner.is_some_and(|packer| !packer.cursor.covers(Stage::Keys, source.start, key))
+                let owner = owner(batchers, position).map(|owner| &batchers[owner]);
+                owner.is_some_and(|batcher| !batcher.cursor.covers(Stage::Keys, source.start, key))
             };
             let Some(merged) = merge.next(lacks).await? else { break };
             let progress = merge.take_progress();
@@ -206,20 +214,20 @@ impl Fill<'_> {
             if left_ms == Some(0) {
                 continue;
             }
-            let owner = owner(packers, merged.position).expect("the key was wanted");
-            let packer = &mut packers[owner];
+            let owner = owner(batchers, merged.position).expect("the key was wanted");
+            let batcher = &mut batchers[owner];
             if lease != 0 && leases.binary_search(&lease).is_err() {
-                packer.left_out += 1;
+                batcher.left_out += 1;
                 continue;
             }
-            if lease != 0 && !packer.target.span.contains(LeaseId(lease).position()) {
+            if lease != 0 && !batcher.target.span.contains(LeaseId(lease).position()) {
                 return Err(self.separated_from_lease(&merged.version));
             }
             let version = KeyVersion { expires_at_ms: left_ms.unwrap_or(0), ..merged.version };
-            packer.key(source.start, detached(version)).await;
+            batcher.key(source.start, detached(version)).await;
         }
-        for packer in packers {
-            packer.flush().await;
+        for batcher in batchers {
+            batcher.flush().await;
         }
         Ok(reported)
     }
@@ -236,21 +244,21 @@ impl Fill<'_> {
     }
 }
 
-/// Returns the index of the packer whose range owns `position`.
-fn owner(packers: &[Packer<'_>], position: u64) -> Option<usize> {
-    let after = packers.partition_point(|packer| packer.target.span.start <= position);
-    after.checked_sub(1).filter(|index| packers[*index].target.span.contains(position))
+/// Returns the index of the batcher whose range owns `position`.
+fn owner(batchers: &[Batcher<'_>], position: u64) -> Option<usize> {
+    let after = batchers.partition_point(|batcher| batcher.target.span.start <= position);
+    after.checked_sub(1).filter(|index| batchers[*index].target.span.contains(position))
 }
 
 /// Divides sorted `targets`, and the `sources` that they overlap, into groups.
-fn groups(sources: &[Span], targets: &[Target]) -> Vec<Group> {
-    let mut groups: Vec<Group> = Vec::new();
+fn groups(sources: &[Span], targets: &[TargetRange]) -> Vec<FillGroup> {
+    let mut groups: Vec<FillGroup> = Vec::new();
     for target in targets {
         let overlaps = |source: &&Span| overlap(**source, target.span).is_some();
         let mut own = sources.iter().filter(overlaps).peekable();
         let last = groups.last().and_then(|group| group.sources.last());
         if own.next_if(|first| Some(*first) == last).is_none() {
-            groups.push(Group::default());
+            groups.push(FillGroup::default());
         }
         let group = groups.last_mut().expect("there is a group");
         group.sources.extend(own);

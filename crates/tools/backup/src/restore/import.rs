@@ -1,4 +1,4 @@
-//! The import pipeline of one range (shard) during a restore: a [`Packer`] collects records into
+//! The import pipeline of one range (shard) during a restore: a [`Batcher`] collects records into
 //! batches, and a [`Sender`] sends them one after another.
 //!
 //! An interrupted restore must continue without repeating or skipping a record. So records have a
@@ -17,7 +17,7 @@ use prost::Message;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 
 use super::cursor::{Cursor, Stage};
-use super::target::{Ranges, Target, conflict};
+use super::target::{RangeClient, TargetRange, conflict};
 use crate::Result;
 
 /// The size of all batches that are queued or in flight.
@@ -42,9 +42,9 @@ pub(super) enum TtlOrigin {
 }
 
 /// Packs the records of one range. They must come in the order of its cursor.
-pub(super) struct Packer<'a> {
+pub(super) struct Batcher<'a> {
     /// The range that receives the records.
-    pub target: Target,
+    pub target: TargetRange,
     /// The cursor after the last record that was added, or else that of the range.
     pub cursor: Cursor,
     /// The number of keys since the last added record that are not restored, because their lease
@@ -61,7 +61,7 @@ pub(super) struct Packer<'a> {
 
 /// Sends the batches of one range.
 pub(super) struct Sender<'a> {
-    target: Target,
+    target: TargetRange,
     /// The last response of the range.
     state: FillResponse,
     queue: mpsc::Receiver<Batch<'a>>,
@@ -77,14 +77,14 @@ struct Batch<'a> {
 
 /// Returns both ends of the imports into a range that has responded with `state` and `cursor`.
 pub(super) fn pipeline<'a>(
-    target: Target,
+    target: TargetRange,
     (state, cursor): (FillResponse, Cursor),
     limits: BatchLimits,
     memory: &'a Semaphore,
-) -> (Packer<'a>, Sender<'a>) {
+) -> (Batcher<'a>, Sender<'a>) {
     let (queue, receiver) = mpsc::channel(QUEUED_MAX);
     let request = ImportRequest::default();
-    let packer = Packer {
+    let batcher = Batcher {
         target,
         cursor,
         left_out: 0,
@@ -95,10 +95,10 @@ pub(super) fn pipeline<'a>(
         memory,
         queue,
     };
-    (packer, Sender { target, state, queue: receiver })
+    (batcher, Sender { target, state, queue: receiver })
 }
 
-impl Packer<'_> {
+impl Batcher<'_> {
     /// Adds a lease, unless the range has it.
     pub async fn lease(&mut self, lease: SavedLease) {
         let key = lease.id.to_be_bytes();
@@ -171,7 +171,7 @@ impl Packer<'_> {
         self.records = 0;
         let _memory = self.memory.acquire_many(bytes as u32).await.expect("it is never closed");
         let request = std::mem::take(&mut self.request);
-        // A sender stops early only with an error, and that cancels the packer too.
+        // A sender stops early only with an error, and that cancels the batcher too.
         let _ = self.queue.send(Batch { request, end: self.cursor.clone(), _memory }).await;
         // The sender shares this task.
         holdfast_runtime::yield_now().await;
@@ -179,8 +179,8 @@ impl Packer<'_> {
 }
 
 impl Sender<'_> {
-    /// Sends batches until the packer is finished.
-    pub async fn run(mut self, ranges: &dyn Ranges, origin: TtlOrigin) -> Result<()> {
+    /// Sends batches until the batcher is finished.
+    pub async fn run(mut self, ranges: &dyn RangeClient, origin: TtlOrigin) -> Result<()> {
         while let Some(mut batch) = self.queue.recv().await {
             batch.request.range_id = self.target.id;
             batch.request.cursor = batch.end.encode();

@@ -10,7 +10,6 @@
 //! * A *salvage* is a backup of the replicas that remain after the loss of a quorum.
 //! * A *range* is a shard. Its *span* is the interval of key hashes that it owns, and its *cursor*
 //!   is the position of the last record that it has imported.
-//! * An `Occupant` is the keyspace that already has the name of a restored one.
 //!
 //! Invariants:
 //! * All progress is stored in the cluster, so any process can continue a restore, and several can
@@ -18,6 +17,7 @@
 //! * A restore never suspends a range, and drops only keyspaces that it has created.
 
 mod access;
+mod cluster_view;
 mod cursor;
 mod fill;
 mod import;
@@ -25,7 +25,6 @@ mod plan;
 mod range;
 mod run;
 mod select;
-mod survey;
 mod target;
 #[cfg(test)]
 mod tests;
@@ -34,13 +33,13 @@ use std::str::FromStr;
 
 use bytes::Bytes;
 
-use crate::When;
+use crate::TimeSpec;
 use crate::format::backup_time_ms;
 
+pub use cluster_view::is_partial;
 pub use plan::{KeyspacePlan, Occupant, Plan, Users, plan};
 pub use range::{RangeSource, fill_range};
 pub use run::{Failure, Outcome, Restored, run};
-pub use survey::is_partial;
 
 /// The options of a restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -82,7 +81,7 @@ pub enum Point {
     #[default]
     Latest,
     /// The last cut at or before a time.
-    Time(When),
+    Time(TimeSpec),
     /// One recorded cut.
     Cut {
         /// The ID of the backup that records it.
@@ -97,7 +96,7 @@ pub enum Point {
 impl FromStr for Point {
     type Err = String;
 
-    /// Parses `latest`, the ID of a backup, or a time as [`When`] does.
+    /// Parses `latest`, the ID of a backup, or a time as [`TimeSpec`] does.
     fn from_str(text: &str) -> Result<Self, String> {
         match backup_time_ms(text.trim()) {
             Some(wall_ms) => Ok(Self::Cut { backup: text.trim().to_owned(), wall_ms }),

@@ -5,10 +5,10 @@
 //! It then lists the keyspaces to create. Data that the result would lack is a *gap*, and the
 //! restore is refused unless the operator accepts that.
 //!
-//! For example, the backup has the keyspace `orders`, and so does the cluster. The cluster's is the
-//! *occupant* of that name. The restore fills a new keyspace under a temporary name. With the
-//! option `replace`, the two then swap their names, and the occupant stays *suspended*: it rejects
-//! all clients. Without that option, the occupant must be empty, and is dropped.
+//! For example, the backup has the keyspace `orders`, and so does the cluster. The restore fills a
+//! new keyspace under a temporary name. With the option `replace`, the two then swap their names,
+//! and the existing keyspace stays *suspended*: it rejects all clients. Without that option, the
+//! existing keyspace must be empty, and is dropped.
 //!
 //! A *salvage* is an emergency backup, taken without a quorum. It can supply newer data than the
 //! cut for some *spans*, which are intervals of key hashes. A *tenant* is a group of etcd clients
@@ -24,15 +24,17 @@ use holdfast_model::{NodeId, SYSTEM_KEYSPACE, Span, Splits};
 use holdfast_wire::v1::{ImportMode, Keyspace, KeyspaceKind, MapResponse};
 
 use super::access::TargetCluster;
+use super::cluster_view::{ClusterView, TemporaryKeyspace, restored_by};
 use super::cursor::RestoreId;
-use super::survey::{Survey, Temporary, restorer};
 use super::{Options, Point, select};
 use crate::catalog::{Catalog, Moment};
 use crate::format::{KeyspaceSummary, backup_time_ms, cluster_name, format_time};
 use crate::merge::stored_bytes;
-use crate::newest::Sources;
+use crate::newest::RestoreSources;
 use crate::tenants::Tenants;
-use crate::verdict::{ClusterHistory, Evidence, KeyspaceState, State, Verdict, judge};
+use crate::verdict::{
+    ClusterHistory, GapReport, KeyspaceState, KnownBackups, ResultState, find_gaps,
+};
 use crate::{Error, Result, Snapshot};
 
 /// The first cluster version that supports restores.
@@ -55,7 +57,7 @@ pub struct Plan {
     /// The IDs of the other backups and salvages that spans are taken from.
     pub combined: Vec<String>,
     /// The gaps. There is none without [`Options::allow_partial`].
-    pub verdict: Verdict,
+    pub verdict: GapReport,
     /// Whether an interrupted restore is continued.
     pub is_continued: bool,
     /// The keyspaces, by name.
@@ -153,10 +155,10 @@ pub async fn plan(
     check_options(options)?;
     let backups = client.backups();
     // Reads the progress of earlier restores from the cluster.
-    let survey = Survey { ranges: &backups, map: backups.current_map().await? };
+    let view = ClusterView { ranges: &backups, map: backups.current_map().await? };
     let version = backups.status(NodeId(0)).await?.cluster_version.max(1);
     check_version(version)?;
-    let map = &survey.map;
+    let map = &view.map;
     let mut history = ClusterHistory {
         recoveries: map.recoveries,
         system_revision: map.revision,
@@ -166,18 +168,19 @@ pub async fn plan(
     if is_own {
         history.schedules = backups.list_schedules().await?;
     }
-    let loss = (is_own && !history.forgotten(catalog).is_empty()).then_some(&history);
+    let loss =
+        (is_own && !history.backups_with_lost_changes(catalog).is_empty()).then_some(&history);
     let cluster = TargetCluster { backups: &backups, map, version, loss };
     let at_ms = select::latest_ms(catalog, &options.point, clock.wall())?;
-    let unfinished = unfinished(&cluster, catalog, options, &survey).await?;
+    let unfinished = unfinished(&cluster, catalog, options, &view).await?;
     let (sources, skipped) = match unfinished {
         None => select::choose(catalog, options, at_ms).await?,
         Some(restore) => {
-            let found = Sources::find(catalog, restore.cut);
+            let found = RestoreSources::find(catalog, restore.cut);
             (found.ok_or_else(|| cannot_continue(map, restore))?, Vec::new())
         }
     };
-    let mut plan = Plan::new(catalog, &sources, options, unfinished, &survey).await?;
+    let mut plan = Plan::new(catalog, &sources, options, unfinished, &view).await?;
     plan.warnings = warnings(catalog, &sources, options, at_ms);
     if options.replace && version < STALE_LEASES_VERSION {
         let text = "holders of permits, leaderships and etcd locks may not learn of their loss; \
@@ -189,7 +192,7 @@ pub async fn plan(
                     the free disk space first";
         plan.warnings.push(text.into());
     }
-    let mut state = State { skipped, ..state(catalog, &sources, options, at_ms) };
+    let mut state = ResultState { skipped, ..state(catalog, &sources, options, at_ms) };
     plan.add_keyspaces(catalog, &sources, map.nodes.len(), &mut state).await?;
     let manifest = catalog.manifest(&plan.backup).await?;
     state.left_out = cluster.plan(&mut plan, &manifest).await?;
@@ -198,7 +201,7 @@ pub async fn plan(
     let selection = options.selection.as_ref();
     // The operator has chosen this store.
     history.schedules.schedules.retain(|schedule| catalog.has_schedule(&schedule.name));
-    let evidence = Evidence {
+    let known_backups = KnownBackups {
         catalog,
         // `defect!` is true only if a test enables the seeded bug: an interrupted restore is
         // continued although there are newer backups by now.
@@ -207,15 +210,20 @@ pub async fn plan(
         prefix: selection.map_or(b"", |selection| &selection.prefix),
         schedules: &history.schedules.schedules,
     };
-    plan.verdict = judge(&state, &evidence).await;
+    plan.verdict = find_gaps(&state, &known_backups).await;
     plan.require(catalog, &sources, map)?;
-    plan.find_occupants(&survey).await?;
+    plan.find_occupants(&view).await?;
     Ok(plan)
 }
 
 /// Returns the state of `sources`, without the keyspaces and the users.
-fn state(catalog: &Catalog, sources: &Sources<'_>, options: &Options, at_ms: Option<u64>) -> State {
-    let mut state = State::of(sources.base);
+fn state(
+    catalog: &Catalog,
+    sources: &RestoreSources<'_>,
+    options: &Options,
+    at_ms: Option<u64>,
+) -> ResultState {
+    let mut state = ResultState::of(sources.base);
     for salvage in &sources.salvages {
         state.system_revision = state.system_revision.max(salvage.backup.summary.system_revision);
         state.lineage = state.lineage.max(salvage.backup.summary.lineage());
@@ -235,23 +243,23 @@ impl Plan {
     /// Returns the plan without its keyspaces, users and verdict.
     async fn new(
         catalog: &Catalog,
-        sources: &Sources<'_>,
+        sources: &RestoreSources<'_>,
         options: &Options,
         unfinished: Option<RestoreId>,
-        survey: &Survey<'_>,
+        view: &ClusterView<'_>,
     ) -> Result<Self> {
-        let moment = with_users(catalog, sources).await?;
+        let backup_cut = with_users(catalog, sources).await?;
         let earlier = sources.earlier.iter().filter(|(one, _)| select::is_selected(one, options));
-        let all = earlier.map(|(_, moment)| *moment).chain(sources.by_rank());
+        let all = earlier.map(|(_, backup_cut)| *backup_cut).chain(sources.by_rank());
         let ids: BTreeSet<_> = all.map(|source| source.backup.summary.id.clone()).collect();
         let command = select::command_hash(catalog.cluster(), options);
-        let new = RestoreId { command, cut: sources.hash(), base: survey.next_base(command) };
+        let new = RestoreId { command, cut: sources.hash(), base: view.next_base(command) };
         Ok(Self {
-            backup: moment.backup.summary.id.clone(),
-            wall_ms: moment.cut.wall_ms,
+            backup: backup_cut.backup.summary.id.clone(),
+            wall_ms: backup_cut.cut.wall_ms,
             is_salvage: sources.base.backup.summary.is_salvage || !sources.salvages.is_empty(),
-            combined: ids.into_iter().filter(|id| *id != moment.backup.summary.id).collect(),
-            verdict: Verdict::default(),
+            combined: ids.into_iter().filter(|id| *id != backup_cut.backup.summary.id).collect(),
+            verdict: GapReport::default(),
             is_continued: unfinished.is_some(),
             keyspaces: Vec::new(),
             users: Users::None,
@@ -267,9 +275,9 @@ impl Plan {
     async fn add_keyspaces(
         &mut self,
         catalog: &Catalog,
-        sources: &Sources<'_>,
+        sources: &RestoreSources<'_>,
         nodes: usize,
-        state: &mut State,
+        state: &mut ResultState,
     ) -> Result<()> {
         let mut checked = BTreeSet::new();
         for source in sources.keyspaces() {
@@ -303,9 +311,16 @@ impl Plan {
     }
 
     /// Refuses the gaps that the operator has not accepted, with the ways to close them.
-    fn require(&self, catalog: &Catalog, sources: &Sources<'_>, map: &MapResponse) -> Result<()> {
+    fn require(
+        &self,
+        catalog: &Catalog,
+        sources: &RestoreSources<'_>,
+        map: &MapResponse,
+    ) -> Result<()> {
         let accepts = |_| self.options.allow_partial && !self.keyspaces.is_empty();
-        if let Some(cause) = self.verdict.obstacle(accepts).and_then(|gap| gap.cause.clone()) {
+        if let Some(cause) =
+            self.verdict.first_unaccepted(accepts).and_then(|gap| gap.cause.clone())
+        {
             return Err(cause);
         }
         let newer = self.verdict.gaps.iter().filter_map(|gap| gap.backup.as_ref());
@@ -335,7 +350,7 @@ impl Plan {
     fn keyspace(
         &mut self,
         snapshot: &Snapshot,
-        moment: Moment<'_>,
+        backup_cut: Moment<'_>,
         nodes: usize,
     ) -> Result<KeyspacePlan> {
         let source = snapshot.settings().clone();
@@ -367,7 +382,7 @@ impl Plan {
         }
         let spans = snapshot.layers().iter().flat_map(|layer| &layer.spans);
         Ok(KeyspacePlan {
-            prefix: select::prefix(moment, &self.options),
+            prefix: select::prefix(backup_cut, &self.options),
             temporary: self.restore.temporary_name(&name),
             name,
             ranges,
@@ -401,18 +416,18 @@ impl Plan {
         }
     }
 
-    async fn find_occupants(&mut self, survey: &Survey<'_>) -> Result<()> {
+    async fn find_occupants(&mut self, view: &ClusterView<'_>) -> Result<()> {
         let mut taken = Vec::new();
         let mut restored = 0;
         for keyspace in &mut self.keyspaces {
-            let temporary = survey.temporary(self.restore, &keyspace.temporary).await?;
-            if let Temporary::Pending(id) = temporary {
+            let temporary = view.temporary(self.restore, &keyspace.temporary).await?;
+            if let TemporaryKeyspace::Pending(id) = temporary {
                 keyspace.id = Some(id);
             }
-            let Some(occupant) = survey.keyspace(&keyspace.name) else { continue };
+            let Some(occupant) = view.keyspace(&keyspace.name) else { continue };
             keyspace.occupant_id = Some(occupant.id);
-            restored += usize::from(restorer(occupant).is_some());
-            if restorer(occupant) == Some(self.restore) {
+            restored += usize::from(restored_by(occupant).is_some());
+            if restored_by(occupant) == Some(self.restore) {
                 keyspace.occupant = Occupant::Restored;
                 keyspace.id = Some(occupant.id);
             } else if occupant.kind() != keyspace.source.kind() {
@@ -425,7 +440,7 @@ impl Plan {
                 keyspace.occupant = Occupant::Replaced;
             } else {
                 keyspace.occupant = Occupant::Empty;
-                if !survey.is_empty(occupant).await? {
+                if !view.is_empty(occupant).await? {
                     taken.push(keyspace.name.clone());
                 }
             }
@@ -443,7 +458,7 @@ pub(super) async fn open(
     plan: &Plan,
     keyspace: &KeyspacePlan,
 ) -> Result<Snapshot> {
-    let sources = Sources::find(catalog, plan.restore.cut);
+    let sources = RestoreSources::find(catalog, plan.restore.cut);
     let sources = sources.ok_or_else(|| Error::Invalid("the plan is of another store".into()))?;
     let snapshot = sources.open(catalog, keyspace.source.id).await?;
     let snapshot = snapshot.with_prefix(keyspace.prefix.clone());
@@ -486,21 +501,23 @@ async fn unfinished(
     cluster: &TargetCluster<'_>,
     catalog: &Catalog,
     options: &Options,
-    survey: &Survey<'_>,
+    view: &ClusterView<'_>,
 ) -> Result<Option<RestoreId>> {
     let strict = options.allow_partial.then(|| Options { allow_partial: false, ..options.clone() });
     for options in [options].into_iter().chain(&strict) {
         let command = select::command_hash(catalog.cluster(), options);
-        if let Some(restore) = survey.unfinished(command).await? {
+        if let Some(restore) = view.unfinished(command).await? {
             return Ok(Some(restore));
         }
         // One that has put all its keyspaces into service may have left no temporary name behind.
-        let restorers = survey.map.keyspaces.iter().filter_map(restorer);
+        let restorers = view.map.keyspaces.iter().filter_map(restored_by);
         let own = restorers.filter(|restore| restore.command == command && !options.replace);
         let own = own.max_by_key(|restore| restore.base).filter(|_| options.selection.is_none());
-        let Some(sources) = own.and_then(|own| Sources::find(catalog, own.cut)) else { continue };
+        let Some(sources) = own.and_then(|own| RestoreSources::find(catalog, own.cut)) else {
+            continue;
+        };
         let is_done = |source: &&KeyspaceSummary| {
-            source.is_suspended || survey.keyspace(&source.name).and_then(restorer) == own
+            source.is_suspended || view.keyspace(&source.name).and_then(restored_by) == own
         };
         let manifest =
             catalog.manifest(&with_users(catalog, &sources).await?.backup.summary.id).await?;
@@ -514,10 +531,10 @@ async fn unfinished(
 }
 
 /// Returns the newest source that has the users, or else the base.
-async fn with_users<'a>(catalog: &Catalog, sources: &Sources<'a>) -> Result<Moment<'a>> {
-    for moment in sources.by_rank().into_iter().rev() {
-        if catalog.manifest(&moment.backup.summary.id).await?.contents.users.is_some() {
-            return Ok(moment);
+async fn with_users<'a>(catalog: &Catalog, sources: &RestoreSources<'a>) -> Result<Moment<'a>> {
+    for backup_cut in sources.by_rank().into_iter().rev() {
+        if catalog.manifest(&backup_cut.backup.summary.id).await?.contents.users.is_some() {
+            return Ok(backup_cut);
         }
     }
     Ok(sources.base)
@@ -526,7 +543,7 @@ async fn with_users<'a>(catalog: &Catalog, sources: &Sources<'a>) -> Result<Mome
 /// Describes the choice of the cut, as far as that may surprise the operator.
 fn warnings(
     catalog: &Catalog,
-    sources: &Sources<'_>,
+    sources: &RestoreSources<'_>,
     options: &Options,
     at_ms: Option<u64>,
 ) -> Vec<String> {

@@ -11,8 +11,7 @@
 //! After the import, the range is verified, *advanced* (its revision is raised above 620), and
 //! *resumed* (it admits clients again).
 //!
-//! `Sources` is a cut with its salvages, and a `Snapshot` reads one keyspace from them. The
-//! `Target` is the range that is filled.
+//! `RestoreSources` is a cut with its salvages, and a `Snapshot` reads one keyspace from them.
 
 use holdfast_client::Client;
 use holdfast_model::Span;
@@ -21,10 +20,10 @@ use holdfast_wire::v1::{AdvanceRequest, FillRequest};
 use super::Observer;
 use super::cursor::{Cursor, RestoreId};
 use super::fill::{BATCH, Fill};
-use super::target::Target;
+use super::target::TargetRange;
 use crate::catalog::{Catalog, Moment};
 use crate::merge::overlap;
-use crate::newest::{Search, Sources};
+use crate::newest::{BackupSearch, RestoreSources};
 use crate::verdict::KeyspaceState;
 use crate::{Error, Result, Snapshot};
 
@@ -91,7 +90,12 @@ struct SpanData {
 }
 
 impl SpanData {
-    async fn open(catalog: &Catalog, sources: &Sources<'_>, id: u64, span: Span) -> Result<Self> {
+    async fn open(
+        catalog: &Catalog,
+        sources: &RestoreSources<'_>,
+        id: u64,
+        span: Span,
+    ) -> Result<Self> {
         let snapshot = sources.open(catalog, id).await?;
         let parts = KeyspaceState::of(&snapshot, <_>::default()).spans.into_iter();
         let parts: Vec<_> = parts.filter_map(|(all, at)| Some((overlap(all, span)?, at))).collect();
@@ -132,7 +136,7 @@ pub async fn fill_range(
     let range = map.ranges.iter().find(|range| range.id == range_id);
     let range = range.ok_or_else(|| Error::Invalid(format!("there is no range {range_id}")))?;
     let span = Span { start: range.start, end: range.end };
-    let target = Target { id: range_id, keyspace_id: range.keyspace_id, span };
+    let target = TargetRange { id: range_id, keyspace_id: range.keyspace_id, span };
     let state = target.probe(&backups).await?;
     if !state.suspended {
         return Ok(None);
@@ -152,7 +156,7 @@ pub async fn fill_range(
     }
     let found = match begun.or(chosen.map(|source| source.hash)) {
         None => newest(catalog, target.keyspace_id, span).await?,
-        Some(hash) => match Sources::find(catalog, hash) {
+        Some(hash) => match RestoreSources::find(catalog, hash) {
             None => None,
             Some(sources) => {
                 Some(SpanData::open(catalog, &sources, target.keyspace_id, span).await?)
@@ -188,8 +192,13 @@ pub async fn fill_range(
 }
 
 /// Returns whether the sources with `hash` are sound, and not older than `chosen`.
-async fn is_as_good(catalog: &Catalog, hash: u64, target: Target, chosen: &RangeSource) -> bool {
-    let Some(sources) = Sources::find(catalog, hash) else { return false };
+async fn is_as_good(
+    catalog: &Catalog,
+    hash: u64,
+    target: TargetRange,
+    chosen: &RangeSource,
+) -> bool {
+    let Some(sources) = RestoreSources::find(catalog, hash) else { return false };
     let opened = SpanData::open(catalog, &sources, target.keyspace_id, target.span).await;
     let Ok(SpanData { source, snapshot }) = opened else { return false };
     source.revision >= chosen.revision
@@ -198,11 +207,11 @@ async fn is_as_good(catalog: &Catalog, hash: u64, target: Target, chosen: &Range
 }
 
 async fn newest(catalog: &Catalog, keyspace_id: u64, span: Span) -> Result<Option<SpanData>> {
-    let has_keyspace = |moment: &Moment<'_>| {
-        moment.backup.summary.scope.prefix.is_empty()
-            && moment.keyspaces().iter().any(|keyspace| keyspace.id == keyspace_id)
+    let has_keyspace = |backup_cut: &Moment<'_>| {
+        backup_cut.backup.summary.scope.prefix.is_empty()
+            && backup_cut.keyspaces().iter().any(|keyspace| keyspace.id == keyspace_id)
     };
-    let mut search = Search {
+    let mut search = BackupSearch {
         catalog,
         is_wanted: &|keyspace| keyspace.id == keyspace_id,
         span,

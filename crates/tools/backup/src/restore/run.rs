@@ -5,14 +5,13 @@
 //! 1. Create a keyspace with a temporary name. It is *suspended*, so it rejects clients.
 //! 2. *Fill* it: import the data as of the *cut*, the point in time that is restored, and verify
 //!    it. Each range (shard) stores the progress of its import, its *cursor*.
-//! 3. Put it into service as `shop`. The *occupant*, the keyspace that had this name, stays
-//!    suspended under the temporary name. Without the option `replace`, it must be empty, and is
-//!    dropped. From now on, the plan has `Occupant::Restored`.
+//! 3. Put it into service as `shop`. The existing keyspace of this name stays suspended under the
+//!    temporary name. Without the option `replace`, it must be empty, and is dropped. From now on,
+//!    the plan has `ExistingKeyspace::Restored`.
 //! 4. Import the users.
 //!
-//! With several keyspaces, each step is done for all of them before the next. A `Survey` is the
-//! cluster's current list of keyspaces and ranges. The `Catalog` lists the backups in their
-//! *store*, a directory or a bucket.
+//! With several keyspaces, each step is done for all of them before the next. The `Catalog` lists
+//! the backups in their *store*, a directory or a bucket.
 
 use std::fmt;
 use std::time::Duration;
@@ -23,10 +22,10 @@ use holdfast_wire::v1::{
     CreateKeyspaceRequest, DropKeyspaceRequest, ImportUsersRequest, ReplaceKeyspaceRequest,
 };
 
-use super::fill::{BATCH, Fill, Filled};
+use super::cluster_view::{ClusterView, TemporaryKeyspace, restored_by};
+use super::fill::{BATCH, Fill, FillCounts};
 use super::plan::{self, KeyspacePlan, Occupant, Plan, Users};
-use super::survey::{Survey, Temporary, restorer};
-use super::target::{Target, conflict};
+use super::target::{TargetRange, conflict};
 use super::{Observer, Step};
 use crate::catalog::Catalog;
 use crate::create::expect_backups;
@@ -97,7 +96,7 @@ pub async fn run(
     // A short outage of the cluster should not stop hours of work.
     let client = &client.with_deadline(REQUEST_DEADLINE_MAX).expect("it is the limit");
     let backups = client.backups();
-    let mut run = Run { backups: &backups, catalog, observer, is_visible };
+    let mut run = Executor { backups: &backups, catalog, observer, is_visible };
     let error = match run.all(plan).await {
         Ok(outcome) => return Ok(outcome),
         Err(error) => error,
@@ -113,7 +112,7 @@ pub async fn run(
     Err(Failure { error, is_permanent, is_visible: run.is_visible, suspended })
 }
 
-struct Run<'a> {
+struct Executor<'a> {
     backups: &'a Backups,
     catalog: &'a Catalog,
     observer: &'a dyn Observer,
@@ -121,7 +120,7 @@ struct Run<'a> {
     is_visible: bool,
 }
 
-impl Run<'_> {
+impl Executor<'_> {
     async fn all(&mut self, plan: &mut Plan) -> Result<Outcome> {
         // Read now, so that a later failure of the store cannot prevent the import of the users.
         let manifest = self.catalog.manifest(&plan.backup).await?;
@@ -149,12 +148,12 @@ impl Run<'_> {
         }
         // Each replaced keyspace now has the temporary name. Record in its first range that the
         // restore is complete, so that repeating the command starts a new one.
-        let survey = self.survey().await?;
+        let view = self.fetch_view().await?;
         for (keyspace, restored) in plan.keyspaces.iter().zip(&mut keyspaces) {
-            let replaced = survey.keyspace(&keyspace.temporary);
+            let replaced = view.keyspace(&keyspace.temporary);
             let replaced = replaced.filter(|one| one.suspended && !one.original_name.is_empty());
             let Some(replaced) = replaced else { continue };
-            let range = survey.first_range(replaced)?;
+            let range = view.first_range(replaced)?;
             let mark = plan.restore.completion_mark();
             range.move_cursor(self.backups, <_>::default(), mark).await?;
             restored.replaced = Some(replaced.name.clone());
@@ -186,23 +185,23 @@ impl Run<'_> {
     async fn create(&self, plan: &Plan, keyspace: &KeyspacePlan) -> Result<u64> {
         self.observer.step(&keyspace.name, Step::Create);
         for poll in 0..CREATION_POLLS_MAX {
-            let survey = self.survey().await?;
-            let temporary = survey.temporary(plan.restore, &keyspace.temporary).await?;
-            let occupant = survey.keyspace(&keyspace.name);
-            let restored = occupant.filter(|occupant| restorer(occupant) == Some(plan.restore));
+            let view = self.fetch_view().await?;
+            let temporary = view.temporary(plan.restore, &keyspace.temporary).await?;
+            let occupant = view.keyspace(&keyspace.name);
+            let restored = occupant.filter(|occupant| restored_by(occupant) == Some(plan.restore));
             let occupant_id = occupant.map(|occupant| occupant.id);
             match (temporary, restored) {
                 (_, Some(restored)) => return Ok(restored.id),
-                (Temporary::Pending(id), _) => return Ok(id),
-                (Temporary::Absent, _) if occupant_id == keyspace.occupant_id => {}
-                (Temporary::Retired { .. }, _) => {
+                (TemporaryKeyspace::Pending(id), _) => return Ok(id),
+                (TemporaryKeyspace::Absent, _) if occupant_id == keyspace.occupant_id => {}
+                (TemporaryKeyspace::SwappedOut { .. }, _) => {
                     return Err(conflict(format!(
                         "keyspace {:?} has data that this restore did not import; drop it, or \
                          give it another name with `holdfast keyspace replace`",
                         keyspace.temporary
                     )));
                 }
-                (Temporary::Absent, _) => {
+                (TemporaryKeyspace::Absent, _) => {
                     let name = &keyspace.name;
                     return Err(conflict(format!("keyspace {name:?} has changed since the plan")));
                 }
@@ -223,12 +222,12 @@ impl Run<'_> {
     }
 
     /// Fills and verifies a keyspace. Returns `None` if another process was first.
-    async fn fill(&mut self, plan: &Plan, keyspace: &KeyspacePlan) -> Result<Option<Filled>> {
+    async fn fill(&mut self, plan: &Plan, keyspace: &KeyspacePlan) -> Result<Option<FillCounts>> {
         let id = keyspace.id.expect("all keyspaces were created");
         if keyspace.occupant == Occupant::Restored {
             return Ok(None);
         }
-        let targets = Target::all(&self.backups.current_map().await?, id);
+        let targets = TargetRange::all(&self.backups.current_map().await?, id);
         if targets.is_empty() {
             return Err(conflict(format!("keyspace {:?} was dropped", keyspace.temporary)));
         }
@@ -250,7 +249,7 @@ impl Run<'_> {
         };
         // Another process may have put the keyspace into service, and changed its ranges by that.
         let is_unreachable = matches!(&error, Error::Cluster(error) if error.is_retryable());
-        if is_unreachable || !self.survey().await?.is_verified(plan.restore, id).await? {
+        if is_unreachable || !self.fetch_view().await?.is_verified(plan.restore, id).await? {
             return Err(error);
         }
         Ok(None)
@@ -274,8 +273,8 @@ impl Run<'_> {
 
     /// Drops a temporary keyspace, but not one that has got its name in a swap.
     async fn discard(&self, keyspace: &KeyspacePlan) -> Result<()> {
-        let survey = self.survey().await?;
-        let Some(found) = survey.keyspace(&keyspace.temporary) else { return Ok(()) };
+        let view = self.fetch_view().await?;
+        let Some(found) = view.keyspace(&keyspace.temporary) else { return Ok(()) };
         if Some(found.id) != keyspace.id || !found.suspended {
             return Err(conflict(format!("keyspace {:?} has changed", found.name)));
         }
@@ -284,8 +283,8 @@ impl Run<'_> {
         Ok(self.backups.drop_keyspace(request).await?)
     }
 
-    async fn survey(&self) -> Result<Survey<'_>> {
-        Ok(Survey { ranges: self.backups, map: self.backups.current_map().await? })
+    async fn fetch_view(&self) -> Result<ClusterView<'_>> {
+        Ok(ClusterView { ranges: self.backups, map: self.backups.current_map().await? })
     }
 }
 

@@ -11,8 +11,8 @@
 //! A *salvage* is an emergency backup of the replicas that remained after the loss of a quorum. It
 //! is not consistent, but may have newer data. With `--salvage`, such backups supplement the base.
 //!
-//! The [`Catalog`] lists the backups in the *store*, their directory or bucket, and a `Search` goes
-//! through it. A [`Moment`] is a cut with its backup, and `Sources` is the base with its salvages.
+//! The [`Catalog`] lists the backups in the *store*, their directory or bucket, and a
+//! `BackupSearch` goes through it. `RestoreSources` is the base with its salvages.
 
 use std::time::Duration;
 
@@ -24,8 +24,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{Options, Point, Selection};
 use crate::catalog::{Catalog, Moment};
 use crate::format::{KeyspaceSummary, backup_time_ms, format_time};
-use crate::newest::{Search, Sources};
-use crate::{Error, Result, Snapshot, When};
+use crate::newest::{BackupSearch, RestoreSources};
+use crate::{Error, Result, Snapshot, TimeSpec};
 
 /// The amount by which a time may lie in the future, because clocks differ.
 const CLOCK_SKEW_MS_MAX: u64 = 10_000;
@@ -36,8 +36,8 @@ pub(super) async fn choose<'a>(
     catalog: &'a Catalog,
     options: &Options,
     at_ms: Option<u64>,
-) -> Result<(Sources<'a>, Vec<Error>)> {
-    let mut search = Search {
+) -> Result<(RestoreSources<'a>, Vec<Error>)> {
+    let mut search = BackupSearch {
         catalog,
         is_wanted: &|keyspace| is_selected(keyspace, options),
         // The whole hash ring, that is, all keys, and also the cluster's settings and users (the
@@ -60,7 +60,7 @@ pub(super) async fn choose<'a>(
     let sources = if options.salvage || at_ms.is_some() && base.backup.summary.is_salvage {
         search.with_salvages(base, &prefix(base, options)).await?
     } else {
-        Sources::new(catalog, base, Vec::new())
+        RestoreSources::new(catalog, base, Vec::new())
     };
     Ok((sources, search.skipped))
 }
@@ -96,10 +96,11 @@ async fn named<'a>(catalog: &'a Catalog, options: &Options) -> Result<Option<Mom
             let cut = backup.summary.cuts.iter().find(|cut| cut.wall_ms == *wall_ms);
             // The time in an ID can be later than the backup's cut, so that IDs ascend.
             let own =
-                (backup_time_ms(&backup.summary.id) == Some(*wall_ms)).then(|| backup.moment());
-            let moment = cut.map(|cut| Moment { backup, cut }).or(own);
-            let usable = |moment: &Moment<'_>| selection.is_none() || has_part(moment, selection);
-            moment.filter(usable).map(Some).ok_or_else(|| {
+                (backup_time_ms(&backup.summary.id) == Some(*wall_ms)).then(|| backup.own_cut());
+            let backup_cut = cut.map(|cut| Moment { backup, cut }).or(own);
+            let usable =
+                |backup_cut: &Moment<'_>| selection.is_none() || has_part(backup_cut, selection);
+            backup_cut.filter(usable).map(Some).ok_or_else(|| {
                 let (id, time) = (&backup.summary.id, format_time(*wall_ms));
                 Error::Invalid(format!("backup {id} has no cut at {time}{}", with(selection)))
             })
@@ -119,16 +120,17 @@ async fn named<'a>(catalog: &'a Catalog, options: &Options) -> Result<Option<Mom
 
 /// Returns the newest cut with all selected keys, or else one with some of them.
 async fn newest<'a>(
-    search: &mut Search<'a, '_>,
+    search: &mut BackupSearch<'a, '_>,
     selection: Option<&Selection>,
 ) -> Result<Moment<'a>> {
-    let found = match search.base(&|moment| has_all(moment, selection)).await? {
-        None => search.base(&|moment| has_part(moment, selection)).await?,
+    let found = match search.base(&|backup_cut| has_all(backup_cut, selection)).await? {
+        None => search.base(&|backup_cut| has_part(backup_cut, selection)).await?,
         whole => whole,
     };
-    let Search { catalog, at_ms, .. } = *search;
-    // The cut may be in a backup that is unreadable or ambiguous. `uncertainty` reports one.
-    let cause = || search.skipped.first().cloned().or_else(|| catalog.uncertainty(None, at_ms));
+    let BackupSearch { catalog, at_ms, .. } = *search;
+    // The cut may be in a backup that is unreadable or ambiguous. `possible_newer_cut` reports one.
+    let cause =
+        || search.skipped.first().cloned().or_else(|| catalog.possible_newer_cut(None, at_ms));
     found.ok_or_else(|| match cause() {
         None => none_found(catalog, selection, at_ms),
         Some(cause) if !search.may_skip => cause,
@@ -136,9 +138,9 @@ async fn newest<'a>(
     })
 }
 
-/// Returns the prefix of the keys that a restore of `moment` brings back.
-pub(super) fn prefix(moment: Moment<'_>, options: &Options) -> Bytes {
-    let saved = &moment.backup.summary.scope.prefix;
+/// Returns the prefix of the keys that a restore of `backup_cut` brings back.
+pub(super) fn prefix(backup_cut: Moment<'_>, options: &Options) -> Bytes {
+    let saved = &backup_cut.backup.summary.scope.prefix;
     let wanted = options.selection.as_ref().map(|selection| &selection.prefix);
     wanted.filter(|wanted| wanted.len() > saved.len()).unwrap_or(saved).clone()
 }
@@ -148,8 +150,8 @@ pub(super) fn prefix(moment: Moment<'_>, options: &Options) -> Bytes {
 pub(super) fn command_hash(cluster: &str, options: &Options) -> u32 {
     let point = match &options.point {
         Point::Latest => String::new(),
-        Point::Time(When::At(wall_ms)) => format!("at {wall_ms}"),
-        Point::Time(When::Ago(age)) => format!("ago {}", age.as_millis()),
+        Point::Time(TimeSpec::At(wall_ms)) => format!("at {wall_ms}"),
+        Point::Time(TimeSpec::Ago(age)) => format!("ago {}", age.as_millis()),
         Point::Cut { backup, wall_ms } => format!("cut {backup} {wall_ms}"),
         Point::Revision(revision) => format!("revision {revision}"),
     };
@@ -162,27 +164,27 @@ pub(super) fn command_hash(cluster: &str, options: &Options) -> u32 {
     xxh3_64(&[text.as_bytes(), &prefix].concat()) as u32
 }
 
-/// Returns whether `moment` has all keys of the selection, or is a cut of the whole cluster.
-fn has_all(moment: &Moment<'_>, selection: Option<&Selection>) -> bool {
-    let scope = &moment.backup.summary.scope;
+/// Returns whether `backup_cut` has all keys of the selection, or is a cut of the whole cluster.
+fn has_all(backup_cut: &Moment<'_>, selection: Option<&Selection>) -> bool {
+    let scope = &backup_cut.backup.summary.scope;
     match selection {
         // `defect!` is true only if a test enables the seeded bug: a cut that lacks a keyspace is
         // silently skipped.
-        None if defect!(RESTORE_SKIPS_CUTS) && !moment.cut.lacking.is_empty() => false,
+        None if defect!(RESTORE_SKIPS_CUTS) && !backup_cut.cut.lacking.is_empty() => false,
         None => scope.keyspaces.is_empty() && scope.prefix.is_empty(),
         Some(Selection { keyspace, prefix, .. }) => {
-            moment.keyspace(keyspace).is_some() && prefix.starts_with(&scope.prefix)
+            backup_cut.keyspace(keyspace).is_some() && prefix.starts_with(&scope.prefix)
         }
     }
 }
 
-/// Returns whether `moment` has some of these keys.
-fn has_part(moment: &Moment<'_>, selection: Option<&Selection>) -> bool {
-    let saved = &moment.backup.summary.scope.prefix;
+/// Returns whether `backup_cut` has some of these keys.
+fn has_part(backup_cut: &Moment<'_>, selection: Option<&Selection>) -> bool {
+    let saved = &backup_cut.backup.summary.scope.prefix;
     match selection {
         None => true,
         Some(Selection { keyspace, prefix, .. }) => {
-            moment.keyspace(keyspace).is_some()
+            backup_cut.keyspace(keyspace).is_some()
                 && (prefix.starts_with(saved) || saved.starts_with(prefix))
         }
     }
@@ -190,7 +192,7 @@ fn has_part(moment: &Moment<'_>, selection: Option<&Selection>) -> bool {
 
 fn none_found(catalog: &Catalog, selection: Option<&Selection>, at_ms: u64) -> Error {
     let store = catalog.archive().store().location();
-    let first = catalog.moments().into_iter().find(|moment| has_part(moment, selection));
+    let first = catalog.moments().into_iter().find(|backup_cut| has_part(backup_cut, selection));
     let with = with(selection);
     Error::Invalid(match first {
         Some(first) => format!(

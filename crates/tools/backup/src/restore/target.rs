@@ -25,12 +25,12 @@ use crate::{Digest, Error, Result};
 const NO_CURSOR: &[u8] = &[0xff];
 
 /// The requests that fill and read ranges. Tests replace the cluster here.
-pub(super) trait Ranges: Sync {
+pub(super) trait RangeClient: Sync {
     fn import(&self, request: ImportRequest) -> BoxFuture<'_, Result<FillResponse>>;
     fn read(&self, request: BackupReadRequest) -> BoxFuture<'_, Result<BackupReadResponse>>;
 }
 
-impl Ranges for Backups {
+impl RangeClient for Backups {
     fn import(&self, request: ImportRequest) -> BoxFuture<'_, Result<FillResponse>> {
         Box::pin(async move { Ok(Backups::import(self, request).await?) })
     }
@@ -42,13 +42,13 @@ impl Ranges for Backups {
 
 /// A range of the cluster, with the arc of the hash ring that it owns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Target {
+pub(super) struct TargetRange {
     pub id: u64,
     pub keyspace_id: u64,
     pub span: Span,
 }
 
-impl Target {
+impl TargetRange {
     /// Returns the ranges of a keyspace, in the order of the hash ring.
     pub fn all(map: &MapResponse, keyspace_id: u64) -> Vec<Self> {
         let ranges = map.ranges.iter().filter(|range| range.keyspace_id == keyspace_id);
@@ -64,7 +64,7 @@ impl Target {
     }
 
     /// Returns the state of the range without changing it, even if it is in service.
-    pub async fn probe(self, ranges: &dyn Ranges) -> Result<FillResponse> {
+    pub async fn probe(self, ranges: &dyn RangeClient) -> Result<FillResponse> {
         // The compare-and-swap always fails, but the response has the state.
         let cursor = [NO_CURSOR, NO_CURSOR].concat().into();
         self.move_cursor(ranges, Bytes::from_static(NO_CURSOR), cursor).await
@@ -73,7 +73,7 @@ impl Target {
     /// Imports nothing but a cursor.
     pub async fn move_cursor(
         self,
-        ranges: &dyn Ranges,
+        ranges: &dyn RangeClient,
         after: Bytes,
         cursor: Bytes,
     ) -> Result<FillResponse> {
@@ -101,7 +101,7 @@ impl Target {
     /// [`Error::Corrupt`] if it has another one.
     pub async fn verify(
         self,
-        ranges: &dyn Ranges,
+        ranges: &dyn RangeClient,
         expected: Cursor,
         observer: &dyn Observer,
     ) -> Result<()> {
@@ -135,7 +135,7 @@ impl Target {
     }
 
     /// Returns whether the range has no keys, leases or users.
-    pub async fn is_empty(self, ranges: &dyn Ranges) -> Result<bool> {
+    pub async fn is_empty(self, ranges: &dyn RangeClient) -> Result<bool> {
         let mut is_empty = true;
         for part in [BackupPart::Versions, BackupPart::Leases, BackupPart::Auth] {
             let visit = |page: &BackupReadResponse| {
@@ -154,7 +154,7 @@ impl Target {
     /// Passes the current records of one part to `visit`, page by page, until that returns false.
     async fn read(
         self,
-        ranges: &dyn Ranges,
+        ranges: &dyn RangeClient,
         part: BackupPart,
         bytes_max: u32,
         mut visit: impl FnMut(&BackupReadResponse) -> bool,

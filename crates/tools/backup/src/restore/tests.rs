@@ -17,13 +17,13 @@ use parking_lot::Mutex;
 use super::cursor::RestoreId;
 use super::fill::Fill;
 use super::import::BatchLimits;
-use super::target::{Ranges, Target};
+use super::target::{RangeClient, TargetRange};
 use super::{Options, Plan, Point, Selection, select};
 use crate::catalog::Catalog;
-use crate::newest::Sources;
+use crate::newest::RestoreSources;
 use crate::test_chain::{Chain, Cut};
-use crate::verdict::{self, Evidence, KeyspaceState, judge};
-use crate::{Error, Result, Snapshot, When};
+use crate::verdict::{self, KeyspaceState, KnownBackups, find_gaps};
+use crate::{Error, Result, Snapshot, TimeSpec};
 
 const RESTORE: RestoreId = RestoreId { command: 1, cut: 2, base: 3 };
 /// The clock of the ranges, which is far from the wall time.
@@ -33,7 +33,7 @@ const PASSED_MS: u64 = 700;
 
 /// Suspended ranges that accept what real ones accept.
 struct Cluster {
-    targets: Vec<Target>,
+    targets: Vec<TargetRange>,
     wall_ms: u64,
     /// Locked because requests share it.
     state: Mutex<State>,
@@ -55,7 +55,7 @@ struct State {
 
 impl Cluster {
     fn new(spans: Vec<Span>, cut: &Cut) -> Self {
-        let targets = (0..).zip(spans).map(|(id, span)| Target { id, keyspace_id: 1, span });
+        let targets = (0..).zip(spans).map(|(id, span)| TargetRange { id, keyspace_id: 1, span });
         Self { targets: targets.collect(), wall_ms: cut.wall_ms + PASSED_MS, state: <_>::default() }
     }
 
@@ -141,7 +141,7 @@ impl Cluster {
     }
 }
 
-impl Ranges for Cluster {
+impl RangeClient for Cluster {
     fn import(&self, request: ImportRequest) -> BoxFuture<'_, Result<FillResponse>> {
         Box::pin(async move {
             holdfast_runtime::yield_now().await;
@@ -274,9 +274,9 @@ async fn time_selects_the_last_cut_at_or_before_it() {
     };
     for cut in &chain.cuts {
         for point in [
-            Point::Time(When::At(cut.wall_ms)),
-            Point::Time(When::At(cut.wall_ms + 999)),
-            Point::Time(When::Ago(Duration::from_millis(last_ms - cut.wall_ms))),
+            Point::Time(TimeSpec::At(cut.wall_ms)),
+            Point::Time(TimeSpec::At(cut.wall_ms + 999)),
+            Point::Time(TimeSpec::Ago(Duration::from_millis(last_ms - cut.wall_ms))),
             Point::Cut { backup: cut.backup.clone(), wall_ms: cut.wall_ms },
         ] {
             assert_eq!(choose(point, None).await, Ok(cut.wall_ms));
@@ -284,7 +284,7 @@ async fn time_selects_the_last_cut_at_or_before_it() {
     }
     assert_eq!(choose(Point::Latest, None).await, Ok(last_ms));
     assert_eq!(choose(chain.backups[0].id.parse().unwrap(), None).await, Ok(chain.cuts[0].wall_ms));
-    let early = choose(Point::Time(When::At(chain.cuts[0].wall_ms - 1)), None).await;
+    let early = choose(Point::Time(TimeSpec::At(chain.cuts[0].wall_ms - 1)), None).await;
     assert!(early.unwrap_err().to_string().contains("the earliest is of 2027-"));
     let other = Selection { keyspace: "other".into(), ..Selection::default() };
     let unknown = choose(Point::Latest, Some(other)).await;
@@ -297,8 +297,8 @@ async fn id_selects_the_full_backup_that_shares_the_cut_of_an_increment() {
     let id = chain.back_up_again().await;
     let catalog = chain.catalog().await;
     let options = Options { point: id.parse().unwrap(), ..Options::default() };
-    let moment = select::choose(&catalog, &options, None).await.unwrap().0.base;
-    assert!(moment.backup.summary.id == id && moment.is_backup());
+    let backup_cut = select::choose(&catalog, &options, None).await.unwrap().0.base;
+    assert!(backup_cut.backup.summary.id == id && backup_cut.is_own_cut());
 }
 
 /// Callers run these as tasks.
@@ -319,15 +319,17 @@ async fn partial_restore_that_continues_still_reports_what_it_skips() {
     let catalog = chain.catalog().await;
     let options = Options { allow_partial: true, ..Options::default() };
     let (sources, skipped) = select::choose(&catalog, &options, Some(u64::MAX)).await.unwrap();
-    let again = Sources::find(&catalog, sources.hash()).unwrap();
+    let again = RestoreSources::find(&catalog, sources.hash()).unwrap();
     let held = KeyspaceState::of(
         &again.open(&catalog, crate::test_chain::KEYSPACE_ID).await.unwrap(),
         <_>::default(),
     );
-    let state = verdict::State { keyspaces: vec![held], ..verdict::State::of(again.base) };
+    let state =
+        verdict::ResultState { keyspaces: vec![held], ..verdict::ResultState::of(again.base) };
     let (catalog, at_ms) = (&catalog, Some(u64::MAX));
-    let evidence = Evidence { catalog, at_ms, is_wanted: &|_| true, prefix: b"", schedules: &[] };
-    let gaps = judge(&state, &evidence).await.gaps;
+    let known_backups =
+        KnownBackups { catalog, at_ms, is_wanted: &|_| true, prefix: b"", schedules: &[] };
+    let gaps = find_gaps(&state, &known_backups).await.gaps;
     assert!(
         !skipped.is_empty() && gaps[0].backup.as_ref() == Some(&chain.backups.last().unwrap().id)
     );

@@ -9,10 +9,10 @@
 //! For example, a backup has the state at revision 50, and the history begins at 70. The revisions
 //! between them are a *gap*. A key that exists at 50 and not at 70 was deleted in the gap, and is
 //! found with its value at 50. If the user has selected the revisions from 60 on, the deletion may
-//! or may not be among them, and its `Verdict` is `Uncertain`.
+//! or may not be among them, and its `SelectionMatch` is `Uncertain`.
 //!
-//! A source's [`Join`] says how it follows the previous one. An `Increment` continues it, and has
-//! only changes. Any other source begins with a *base*, the full state at its revision `since`.
+//! A source's [`Continuity`] says how it follows the previous one. An `Increment` continues it, and
+//! has only changes. Any other source begins with a *base*, the full state at its revision `since`.
 //! After a `Gap`, the base replaces the replayed state. With an `Overlap`, the two must agree.
 
 use std::cmp::Reverse;
@@ -23,8 +23,8 @@ use holdfast_client::Client;
 use holdfast_model::position;
 use holdfast_wire::v1::{BackupReadRequest, KeyVersion};
 
-use super::sources::{Join, Origin, Source};
-use super::timeline::{TimeBounds, Verdict};
+use super::sources::{Continuity, Origin, Source};
+use super::timeline::{SelectionMatch, TimeBounds};
 use crate::format::RunReader;
 use crate::{Error, Result};
 
@@ -32,14 +32,14 @@ use crate::{Error, Result};
 const READ_AHEAD_BYTES: usize = 8 << 20;
 
 /// A key with the value that its last selected deletion removed.
-pub(super) struct Deleted {
+pub(super) struct DeletedKey {
     pub last: Value,
     /// The revision of the deletion, or the last one of the gap that has it.
     pub revision: u64,
     /// The earliest and the latest possible time of the deletion.
     pub time: TimeBounds,
     /// Whether the deletion is certainly or only possibly among the selected ones.
-    pub verdict: Verdict,
+    pub selection_match: SelectionMatch,
 }
 
 /// A version that is no deletion.
@@ -47,11 +47,11 @@ pub(super) struct Value {
     pub version: KeyVersion,
     /// Expiry times refer to a range's own clock. For a version from a backup, this is how far wall
     /// time was ahead of that clock then. `None` if the range's current clock applies.
-    pub ahead_ms: Option<i64>,
+    pub clock_offset_ms: Option<i64>,
 }
 
 /// The deleted keys of one range, in order.
-pub(super) struct Finder<'a> {
+pub(super) struct DeletionFinder<'a> {
     inputs: Vec<Input<'a>>,
     /// The next key of each input that has one, with the index of the input.
     heads: BinaryHeap<Reverse<(Bytes, usize)>>,
@@ -64,7 +64,7 @@ pub(super) struct Finder<'a> {
 #[derive(Default)]
 struct KeyState {
     value: Option<Value>,
-    deleted: Option<Deleted>,
+    deleted: Option<DeletedKey>,
 }
 
 struct Input<'a> {
@@ -83,14 +83,16 @@ struct HistoryRead {
     next: Option<BackupReadRequest>,
 }
 
-impl<'a> Finder<'a> {
+impl<'a> DeletionFinder<'a> {
     /// Opens `sources`. `template` has the keyspace and the prefix.
     pub async fn open(
         client: &'a Client,
         template: &BackupReadRequest,
         sources: &'a [Source],
     ) -> Result<Self> {
-        let states = (0..sources.len()).filter(|at| sources[*at].join != Join::Increment).collect();
+        let states = (0..sources.len())
+            .filter(|at| sources[*at].continuity != Continuity::Increment)
+            .collect();
         let mut finder = Self { inputs: Vec::new(), heads: BinaryHeap::new(), states };
         for (at, source) in sources.iter().enumerate() {
             let mut input = Input::new(client, template, source, READ_AHEAD_BYTES / sources.len());
@@ -101,7 +103,7 @@ impl<'a> Finder<'a> {
     }
 
     /// Returns the next key with a deletion that is selected or uncertain.
-    pub async fn next(&mut self) -> Result<Option<Deleted>> {
+    pub async fn next(&mut self) -> Result<Option<DeletedKey>> {
         while let Some(Reverse((key, _))) = self.heads.peek().cloned() {
             let mut inputs_with_key = BTreeSet::new();
             while self.heads.peek().is_some_and(|Reverse((head, _))| *head == key) {
@@ -116,7 +118,9 @@ impl<'a> Finder<'a> {
                 }
             }
             // If the key exists again, it makes no difference whether its deletion is selected.
-            let matters = |one: &Deleted| one.verdict == Verdict::Selected || state.value.is_none();
+            let matters = |one: &DeletedKey| {
+                one.selection_match == SelectionMatch::Selected || state.value.is_none()
+            };
             if let Some(deleted) = state.deleted.filter(matters) {
                 return Ok(Some(deleted));
             }
@@ -127,35 +131,38 @@ impl<'a> Finder<'a> {
 
 impl KeyState {
     /// Adopts `base` as the state of the key at the start of `source`.
-    fn join(&mut self, source: &Source, base: Option<Value>) -> Result<()> {
+    fn apply_base(&mut self, source: &Source, base: Option<Value>) -> Result<()> {
         // Keys with a TTL are not compared.
         let lasting = |value: &Option<Value>| {
             let version = value.as_ref().map(|value| &value.version);
             version.filter(|of| of.expires_at_ms == 0).map(|of| (of.revision, of.value.clone()))
         };
-        match source.join {
-            Join::Increment => return Ok(()),
-            Join::Overlap if lasting(&self.value) != lasting(&base) => {
+        match source.continuity {
+            Continuity::Increment => return Ok(()),
+            Continuity::Overlap if lasting(&self.value) != lasting(&base) => {
                 return Err(Error::Invalid(format!(
                     "the backups differ from the cluster at revision {}, as they do after its \
                      disks were rolled back; create a backup, and run the command again",
                     source.since
                 )));
             }
-            Join::Gap(after) if base.is_none() => {
-                self.delete(source.since, source.gap_time(after), source.gap_verdict());
+            Continuity::Gap(after) if base.is_none() => {
+                self.delete(source.since, source.gap_time(after), source.gap_match());
             }
-            Join::First | Join::Overlap | Join::Gap(_) => {}
+            Continuity::First | Continuity::Overlap | Continuity::Gap(_) => {}
         }
         self.value = base;
         Ok(())
     }
 
     /// Records a deletion, unless it is unselected or less certain than the recorded one.
-    fn delete(&mut self, revision: u64, time: TimeBounds, verdict: Verdict) {
-        let needed = self.deleted.as_ref().map_or(Verdict::Uncertain, |earlier| earlier.verdict);
-        if let Some(last) = self.value.take().filter(|_| verdict >= needed) {
-            self.deleted = Some(Deleted { last, revision, time, verdict });
+    fn delete(&mut self, revision: u64, time: TimeBounds, selection_match: SelectionMatch) {
+        let needed = self
+            .deleted
+            .as_ref()
+            .map_or(SelectionMatch::Uncertain, |earlier| earlier.selection_match);
+        if let Some(last) = self.value.take().filter(|_| selection_match >= needed) {
+            self.deleted = Some(DeletedKey { last, revision, time, selection_match });
         }
     }
 }
@@ -192,14 +199,18 @@ impl<'a> Input<'a> {
         if !span.contains(position(key)) {
             return Ok(());
         }
-        let ahead_ms =
-            if let Origin::Backup(run) = &source.origin { Some(run.ahead_ms) } else { None };
-        let value = |version| Value { version, ahead_ms };
-        state.join(source, self.take(key, source.since).await?.map(value))?;
+        let clock_offset_ms =
+            if let Origin::Backup(run) = &source.origin { Some(run.clock_offset_ms) } else { None };
+        let value = |version| Value { version, clock_offset_ms };
+        state.apply_base(source, self.take(key, source.since).await?.map(value))?;
         while let Some(version) = self.take(key, u64::MAX).await? {
             let at = version.revision;
             match version.version {
-                0 => state.delete(at, timeline.time(at - 1, at), timeline.verdict(at - 1, at)),
+                0 => state.delete(
+                    at,
+                    timeline.time(at - 1, at),
+                    timeline.selection_match(at - 1, at),
+                ),
                 _ => state.value = Some(value(version)),
             }
         }
@@ -220,8 +231,8 @@ impl<'a> Input<'a> {
     /// Returns the key and the revision of the next version.
     async fn peek(&mut self) -> Result<Option<(Bytes, u64)>> {
         let Some(run) = &mut self.run else { return self.peek_history().await };
-        let Source { span, since, upto, join, .. } = *self.source;
-        let first = if join == Join::Increment { since + 1 } else { 1 };
+        let Source { span, since, upto, continuity, .. } = *self.source;
+        let first = if continuity == Continuity::Increment { since + 1 } else { 1 };
         while let Some(KeyVersion { key, revision, .. }) = run.peek().await? {
             let has_prefix = key.starts_with(&self.prefix);
             if !has_prefix && *key > self.prefix {

@@ -2,22 +2,22 @@
 //! backups. A *range* is a shard, and counts its own revisions.
 //!
 //! `timeline` translates the [`Selection`] into revisions, and `sources` decides where each
-//! revision is read. `finder` then reads them twice: first for the `survey`, a dry run which proves
-//! that everything can be read, and then to `write` the keys.
+//! revision is read. `finder` then reads them twice: first for the `dry_run`, which proves that
+//! everything can be read, and then to `write` the keys.
 //!
 //! A *gap* is an interval of revisions that neither the history nor a backup has. A deletion is
 //! *uncertain* if too little is known of its time or revision to decide whether it is selected.
 //!
 //! Invariants:
 //! * A key is written only if it does not exist, so a repetition is harmless.
-//! * Nothing is written unless the survey has read every range that is affected.
+//! * Nothing is written unless the dry run has read every range that is affected.
 //! * Nothing is written despite a gap or an uncertain deletion, unless the [`Options`] allow it.
 //! * A key never expires later than it would have, apart from the latency of its write.
 
+mod dry_run;
 mod finder;
 mod select;
 mod sources;
-mod survey;
 mod timeline;
 mod write;
 
@@ -32,7 +32,7 @@ use holdfast_wire::v1::BackupReadRequest;
 use parking_lot::Mutex;
 
 use crate::{Error, Result};
-pub use survey::{Deletion, Gap, Survey};
+pub use dry_run::{Deletion, Gap, Survey};
 pub use timeline::TimeBounds;
 
 /// The deletions to undo.
@@ -108,8 +108,8 @@ impl<'a> Undelete<'a> {
     /// Prepares to put back keys with `prefix` in a keyspace of `map`. `wall` returns the time
     /// since the Unix epoch on the client's clock. `progress` is called after each batch of writes.
     ///
-    /// # Errors [`Error::Invalid`]: the keyspace was dropped, or is suspended (rejects all
-    /// clients).
+    /// # Errors
+    /// [`Error::Invalid`]: the keyspace was dropped, or is suspended (rejects all clients).
     pub fn new(
         client: &Client,
         map: &'a ClusterMap,

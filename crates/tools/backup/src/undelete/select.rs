@@ -5,13 +5,13 @@
 //! 1. Each range is *probed* for the revisions that it still has, say 70 to 90, and for the known
 //!    times of its revisions (its *timeline*). These show that 12:00 was at revision 45.
 //! 2. The backups in the `Catalog` are searched for the older revisions. One has the state at 40,
-//!    and the next the changes up to 50. A `Track` collects all this for one *span*, an interval of
-//!    key hashes.
+//!    and the next the changes up to 50. A `SpanCoverage` collects all this for one *span*, an
+//!    interval of key hashes.
 //! 3. The result lists the *sources* to read: the two backups, and then the history. Revisions 51
 //!    to 70 are a *gap*, whose changes no source has.
 //!
-//! A selection can also name revisions: `At` or `After` some, or the `Steps` of the deletion of a
-//! whole prefix. `Wanted` is the selection within one range.
+//! A selection can also name revisions: `At` or `After` some, or those of a `PrefixDeletion`, a
+//! command that deleted a whole prefix. `RangeSelection` is the selection within one range.
 //!
 //! Revisions are comparable only within one *incarnation* of a keyspace, which lasts until it is
 //! restored or the cluster is recovered. A backup is of the current one if it has the same keyspace
@@ -25,8 +25,8 @@ use holdfast_client::ReadPoint;
 use holdfast_model::{RangeId, Span, millis};
 use holdfast_wire::v1::{BackupReadRequest, DeletionTimeline};
 
-use super::sources::{Incarnation, Join, RangeSources, Track};
-use super::timeline::{Timeline, Wanted};
+use super::sources::{Continuity, Incarnation, RangeSources, SpanCoverage};
+use super::timeline::{RangeSelection, Timeline};
 use super::{Selection, Undelete, current_points};
 use crate::catalog::{Backup, Catalog};
 use crate::{Error, Result};
@@ -35,9 +35,9 @@ use crate::{Error, Result};
 const PROBES_AT_ONCE: usize = 16;
 
 /// The sources of a selection.
-pub(super) struct Selected {
+pub(super) struct SelectedSources {
     /// The sources of each range.
-    pub parts: Vec<RangeSources>,
+    pub ranges: Vec<RangeSources>,
     /// For a selection by time, its start on the cluster's clock.
     pub since_wall_ms: Option<u64>,
     /// The reason why a backup was skipped.
@@ -45,11 +45,11 @@ pub(super) struct Selected {
 }
 
 /// The state of a range.
-struct Probe {
+struct RangeStatus {
     range: RangeId,
-    track: Track,
+    coverage: SpanCoverage,
     /// A lower bound of the time by which the cluster's clock is ahead of the client's.
-    ahead_ms: i64,
+    clock_offset_ms: i64,
 }
 
 impl Undelete<'_> {
@@ -57,55 +57,57 @@ impl Undelete<'_> {
         &self,
         selection: &Selection,
         store: Option<&Catalog>,
-    ) -> Result<Selected> {
+    ) -> Result<SelectedSources> {
         let mut probes = Vec::new();
         for (range, wanted) in self.wanted(selection).await? {
             probes.push(self.probe(range, wanted));
         }
         let probes: Vec<_> = stream::iter(probes).buffered(PROBES_AT_ONCE).try_concat().await?;
-        let ahead_ms = probes.iter().map(|probe| probe.ahead_ms).max().unwrap_or(0);
-        let (ranges, mut tracks): (Vec<_>, Vec<_>) =
-            probes.into_iter().map(|probe| (probe.range, probe.track)).unzip();
-        let mut selected = Selected { parts: Vec::new(), since_wall_ms: None, damage: None };
-        for track in &mut tracks {
-            if let Wanted::Since(start_ms) = &mut track.timeline.wanted {
-                *start_ms = start_ms.saturating_add_signed(ahead_ms);
+        let clock_offset_ms = probes.iter().map(|probe| probe.clock_offset_ms).max().unwrap_or(0);
+        let (ranges, mut coverages): (Vec<_>, Vec<_>) =
+            probes.into_iter().map(|probe| (probe.range, probe.coverage)).unzip();
+        let mut selected =
+            SelectedSources { ranges: Vec::new(), since_wall_ms: None, damage: None };
+        for coverage in &mut coverages {
+            if let RangeSelection::Since(start_ms) = &mut coverage.timeline.wanted {
+                *start_ms = start_ms.saturating_add_signed(clock_offset_ms);
                 selected.since_wall_ms = Some(*start_ms);
             }
         }
         let earlier = match store {
             Some(catalog) => {
-                self.add_backups(catalog, selection, &mut tracks, &mut selected).await?
+                self.add_backups(catalog, selection, &mut coverages, &mut selected).await?
             }
             None => Vec::new(),
         };
-        for (range, track) in ranges.into_iter().zip(tracks) {
+        for (range, coverage) in ranges.into_iter().zip(coverages) {
             // Sources from the previous incarnation come first, and a gap always follows them.
-            // `stored` returns a track's sources in backups, and `sources` adds its history. A
-            // source's `join` says how it continues the preceding one.
-            let earlier = earlier.iter().filter(|earlier| track.span.contains(earlier.span.start));
-            let mut sources: Vec<_> = earlier.flat_map(Track::stored).collect();
-            let mut own = track.sources(matches!(selection, Selection::Steps(_)));
+            // `stored` returns the sources of a span in backups, and `sources` adds its history. A
+            // source's `continuity` says how it continues the preceding one.
+            let earlier =
+                earlier.iter().filter(|earlier| coverage.span.contains(earlier.span.start));
+            let mut sources: Vec<_> = earlier.flat_map(SpanCoverage::stored).collect();
+            let mut own = coverage.sources(matches!(selection, Selection::Steps(_)));
             if !sources.is_empty() {
-                own[0].join = Join::Gap(0);
-            } else if track.timeline.since() >= track.timeline.upto(track.newest) {
+                own[0].continuity = Continuity::Gap(0);
+            } else if coverage.timeline.since() >= coverage.timeline.upto(coverage.newest) {
                 continue;
             }
             sources.append(&mut own);
-            selected.parts.push(RangeSources { range, sources });
+            selected.ranges.push(RangeSources { range, sources });
         }
         Ok(selected)
     }
 
-    /// Adds the backups of the keyspace to `tracks`. Returns the tracks of its previous
+    /// Adds the backups of the keyspace to `coverages`. Returns the coverages of its previous
     /// incarnation, where the selection reaches back to that.
     async fn add_backups(
         &self,
         catalog: &Catalog,
         selection: &Selection,
-        tracks: &mut [Track],
-        selected: &mut Selected,
-    ) -> Result<Vec<Track>> {
+        coverages: &mut [SpanCoverage],
+        selected: &mut SelectedSources,
+    ) -> Result<Vec<SpanCoverage>> {
         let recoveries = self.map.recoveries;
         let is_own_store = catalog.cluster() == self.map.cluster.to_string();
         let mut backups = catalog.newest_first();
@@ -118,12 +120,11 @@ impl Undelete<'_> {
         });
         let own = Incarnation { catalog, keyspace_id: self.keyspace.0, backups };
         let unreadable = catalog.unreadable().last().map(|backup| backup.error.clone());
-        selected.damage = own.add_backups(tracks).await?.or(unreadable);
+        selected.damage = own.add_backups(coverages).await?.or(unreadable);
 
-        // The previous incarnation is that of the newest other backup with this keyspace name. A
-        // backup's `moment` is the state that it has captured.
+        // The previous incarnation is that of the newest other backup with this keyspace name.
         let name = self.client.keyspace_name();
-        let last = others.iter().find_map(|one| Some((*one, one.moment().keyspace(name)?.id)));
+        let last = others.iter().find_map(|one| Some((*one, one.own_cut().keyspace(name)?.id)));
         let Some((last, keyspace_id)) = last else { return Ok(Vec::new()) };
         others
             .retain(|one| one.summary.lineage() == last.summary.lineage() && has(one, keyspace_id));
@@ -134,8 +135,9 @@ impl Undelete<'_> {
         // A keyspace that was created again has a complete history of its own.
         let is_replaced = is_other
             && selected.since_wall_ms.is_some_and(|start_ms| start_ms < last.summary.wall_ms());
-        // The tracks for which the current incarnation does not reach back far enough.
-        let open: Vec<_> = tracks.iter().filter(|one| is_replaced || one.lacks_start()).collect();
+        // The spans for which the current incarnation does not reach back far enough.
+        let open: Vec<_> =
+            coverages.iter().filter(|one| is_replaced || one.lacks_start()).collect();
         if open.is_empty() || is_other && is_noted {
             return Ok(Vec::new());
         }
@@ -148,35 +150,40 @@ impl Undelete<'_> {
             selected.damage = manifest.err().or(selected.damage.take());
             return Ok(Vec::new());
         }
-        let mut earlier = previous.tracks_before(&open).await?;
+        let mut earlier = previous.coverages_before(&open).await?;
         selected.damage = previous.add_backups(&mut earlier).await?.or(selected.damage.take());
         Ok(earlier)
     }
 
-    async fn wanted(&self, selection: &Selection) -> Result<Vec<(RangeId, Wanted)>> {
+    async fn wanted(&self, selection: &Selection) -> Result<Vec<(RangeId, RangeSelection)>> {
         let points = current_points(&self.client, &self.prefix).await?;
         Ok(match selection {
             Selection::At(revisions) | Selection::Steps(revisions) => {
                 revisions.iter().try_for_each(|(range, of)| check_reached(&points, *range, of))?;
-                revisions.iter().map(|(range, of)| (*range, Wanted::At(of.clone()))).collect()
+                revisions
+                    .iter()
+                    .map(|(range, of)| (*range, RangeSelection::At(of.clone())))
+                    .collect()
             }
-            Selection::AtEverywhere(revision) => {
-                points.iter().map(|point| (point.range, Wanted::At([*revision].into()))).collect()
-            }
+            Selection::AtEverywhere(revision) => points
+                .iter()
+                .map(|point| (point.range, RangeSelection::At([*revision].into())))
+                .collect(),
             Selection::After(revisions) => {
                 let spans = self.map.ranges.values().map(|range| (range.id, range.span)).collect();
                 let all =
                     revisions.clone().into_iter().chain(inherited(&spans, revisions, &points));
-                all.map(|(range, since)| (range, Wanted::After(since))).collect()
+                all.map(|(range, since)| (range, RangeSelection::After(since))).collect()
             }
-            Selection::Since(start) => {
-                points.iter().map(|point| (point.range, Wanted::Since(millis(*start)))).collect()
-            }
+            Selection::Since(start) => points
+                .iter()
+                .map(|point| (point.range, RangeSelection::Since(millis(*start))))
+                .collect(),
         })
     }
 
     /// Returns the state of a range, and of those that have split off since the map was read.
-    async fn probe(&self, range: RangeId, wanted: Wanted) -> Result<Vec<Probe>> {
+    async fn probe(&self, range: RangeId, wanted: RangeSelection) -> Result<Vec<RangeStatus>> {
         let found = self.map.ranges.get(&range).filter(|found| found.keyspace == self.keyspace);
         let Some(Span { mut start, end }) = found.map(|found| found.span) else {
             let name = self.client.keyspace_name();
@@ -195,9 +202,10 @@ impl Undelete<'_> {
             timeline.extend(marks);
             let span = Span { start, end: page.end };
             let newest = page.upto.max(oldest_revision);
-            let track = Track { span, timeline, oldest: oldest_revision, newest, runs: Vec::new() };
-            let ahead_ms = wall_ms.wrapping_sub(millis((self.wall)())).cast_signed();
-            probes.push(Probe { range, track, ahead_ms });
+            let coverage =
+                SpanCoverage { span, timeline, oldest: oldest_revision, newest, runs: Vec::new() };
+            let clock_offset_ms = wall_ms.wrapping_sub(millis((self.wall)())).cast_signed();
+            probes.push(RangeStatus { range, coverage, clock_offset_ms });
             if page.end == end {
                 return Ok(probes);
             }

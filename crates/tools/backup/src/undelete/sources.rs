@@ -4,9 +4,9 @@
 //! For example, the deletions after revision 45 are to be undone (they are *selected*), and the
 //! history has revisions 70 to 90. The *sources*, in the order in which they are read, are:
 //! 1. A full backup at revision 40: the newest *base* from before the selected deletions.
-//! 2. An incremental backup with the changes from 41 to 50 (`Join::Increment`).
-//! 3. The history, from its state at 70 on (`Join::Gap(50)`). A key that was created at 55 and
-//!    deleted at 60 lies in this *gap*, and cannot be found.
+//! 2. An incremental backup with the changes from 41 to 50 (`Continuity::Increment`).
+//! 3. The history, from its state at 70 on (`Continuity::Gap(50)`). A key that was created at 55
+//!    and deleted at 60 lies in this *gap*, and cannot be found.
 //!
 //! Sources are joined by revision, which is valid only within one *incarnation* of a keyspace:
 //! until it is restored or the cluster is recovered. So a gap always follows the backups of the
@@ -23,7 +23,7 @@ use std::sync::Arc;
 use holdfast_model::{RangeId, Span};
 use holdfast_wire::v1::TimeMark;
 
-use super::timeline::{TimeBounds, Timeline, Verdict, Wanted};
+use super::timeline::{RangeSelection, SelectionMatch, TimeBounds, Timeline};
 use crate::catalog::{Backup, Catalog};
 use crate::format::{KeyspaceBackup, Objects, SpanBackup};
 use crate::merge::overlap;
@@ -37,7 +37,7 @@ const NEAR_MS: u64 = 10 * 60 * 1_000;
 const SKEW_MS_MAX: u64 = 1_000;
 
 /// The timeline, history and backups that are available for one span of one incarnation.
-pub(super) struct Track {
+pub(super) struct SpanCoverage {
     pub span: Span,
     /// The selected deletions and the marks.
     pub timeline: Timeline,
@@ -57,7 +57,7 @@ pub(super) struct StoredRun {
     /// The time of the backup's cut.
     pub wall_ms: u64,
     /// The time by which the wall clock was ahead of the range's replicated clock then.
-    pub ahead_ms: i64,
+    pub clock_offset_ms: i64,
 }
 
 /// The versions of a span after the revision `since`, up to `upto`.
@@ -67,7 +67,7 @@ pub(super) struct Source {
     pub since: u64,
     pub upto: u64,
     pub origin: Origin,
-    pub join: Join,
+    pub continuity: Continuity,
     pub timeline: Arc<Timeline>,
 }
 
@@ -83,7 +83,7 @@ pub(super) enum Origin {
 /// The relation of a source to the preceding one. An `Increment` only has the changes after
 /// `since`. Any other source also has the full state at `since`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Join {
+pub(super) enum Continuity {
     First,
     Increment,
     /// The preceding sources must have led to the same state.
@@ -107,17 +107,21 @@ pub(super) struct Incarnation<'a> {
 }
 
 impl Incarnation<'_> {
-    /// Returns a track without a history for each span of the newest backup that overlaps `tracks`.
-    pub async fn tracks_before(&self, tracks: &[&Track]) -> Result<Vec<Track>> {
+    /// Returns a coverage without a history for each span of the newest backup that overlaps
+    /// `coverages`.
+    pub async fn coverages_before(&self, coverages: &[&SpanCoverage]) -> Result<Vec<SpanCoverage>> {
         let is_sound = |backup: &&&Backup| self.catalog.damage(&backup.summary.id).is_none();
         let Some(newest) = self.backups.iter().find(is_sound) else { return Ok(Vec::new()) };
         let manifest = self.catalog.manifest(&newest.summary.id).await?;
         let mut earlier = Vec::new();
         for stored in manifest.keyspace(self.keyspace_id).iter().flat_map(|found| &found.spans) {
-            earlier.extend(tracks.iter().filter_map(|track| {
-                Some(Track {
-                    span: overlap(track.span, stored.span())?,
-                    timeline: Timeline::new(track.timeline.wanted.clone(), track.timeline.now_ms),
+            earlier.extend(coverages.iter().filter_map(|coverage| {
+                Some(SpanCoverage {
+                    span: overlap(coverage.span, stored.span())?,
+                    timeline: Timeline::new(
+                        coverage.timeline.wanted.clone(),
+                        coverage.timeline.now_ms,
+                    ),
                     oldest: stored.upto,
                     newest: stored.upto,
                     runs: Vec::new(),
@@ -127,12 +131,12 @@ impl Incarnation<'_> {
         Ok(earlier)
     }
 
-    /// Adds runs and cuts to `tracks`, newest first, until each track has a base that is older than
+    /// Adds runs and cuts to `coverages`, newest first, until each has a base that is older than
     /// its selected deletions. Returns the damage of a backup that was skipped.
-    pub async fn add_backups(&self, tracks: &mut [Track]) -> Result<Option<Error>> {
+    pub async fn add_backups(&self, coverages: &mut [SpanCoverage]) -> Result<Option<Error>> {
         let mut damage = None;
         for Backup { summary, .. } in &self.backups {
-            if tracks.iter().all(|track| track.first_base().is_some()) {
+            if coverages.iter().all(|coverage| coverage.first_base().is_some()) {
                 break;
             }
             let manifest = match self.catalog.damage(&summary.id) {
@@ -143,7 +147,7 @@ impl Incarnation<'_> {
                 Ok(manifest) => {
                     let objects = self.catalog.archive().objects(&manifest)?;
                     if let Some(keyspace) = manifest.keyspace(self.keyspace_id) {
-                        add_backup(tracks, keyspace, &objects);
+                        add_backup(coverages, keyspace, &objects);
                     }
                 }
                 Err(error) => damage = damage.or(Some(error)),
@@ -153,15 +157,16 @@ impl Incarnation<'_> {
     }
 }
 
-fn add_backup(tracks: &mut [Track], keyspace: &KeyspaceBackup, objects: &Arc<Objects>) {
+fn add_backup(coverages: &mut [SpanCoverage], keyspace: &KeyspaceBackup, objects: &Arc<Objects>) {
     let cuts = keyspace.cuts.iter();
     let cuts: Vec<_> =
         cuts.filter_map(|cut| Some((cut.wall_ms, keyspace.points(cut.wall_ms)?))).collect();
-    for track in tracks {
-        let start = track.span.start;
+    for coverage in coverages {
+        let start = coverage.span.start;
         let stored =
             keyspace.spans[..keyspace.spans.partition_point(|at| at.start <= start)].last();
-        let covers = |stored: &&SpanBackup| overlap(stored.span(), track.span) == Some(track.span);
+        let covers =
+            |stored: &&SpanBackup| overlap(stored.span(), coverage.span) == Some(coverage.span);
         let points = cuts.iter().filter_map(|(wall_ms, points)| {
             Some((*wall_ms, points[..points.partition_point(|at| at.span.start <= start)].last()?))
         });
@@ -171,21 +176,23 @@ fn add_backup(tracks: &mut [Track], keyspace: &KeyspaceBackup, objects: &Arc<Obj
             continue;
         };
         // After its disks were rolled back, a range uses the revisions of a backup again.
-        let reached_ms = track.timeline.time(stored.upto.saturating_sub(1), u64::MAX).earliest_ms;
-        if stored.upto > track.newest || reached_ms > wall_ms.saturating_add(SKEW_MS_MAX) {
+        let reached_ms =
+            coverage.timeline.time(stored.upto.saturating_sub(1), u64::MAX).earliest_ms;
+        if stored.upto > coverage.newest || reached_ms > wall_ms.saturating_add(SKEW_MS_MAX) {
             continue;
         }
-        track.runs.push(StoredRun {
+        coverage.runs.push(StoredRun {
             objects: objects.clone(),
             span: Arc::new(stored.clone()),
             is_base: keyspace.is_base,
             wall_ms,
-            ahead_ms: wall_ms.wrapping_sub(point.clock_ms).cast_signed(),
+            clock_offset_ms: wall_ms.wrapping_sub(point.clock_ms).cast_signed(),
         });
-        let start_ms = if let Wanted::Since(ms) = track.timeline.wanted { ms } else { 0 };
-        let has_space = track.timeline.marks() < MARKS_MAX;
+        let start_ms =
+            if let RangeSelection::Since(ms) = coverage.timeline.wanted { ms } else { 0 };
+        let has_space = coverage.timeline.marks() < MARKS_MAX;
         let useful = points.filter(|(ms, _)| has_space || ms.abs_diff(start_ms) < NEAR_MS);
-        track.timeline.extend(useful.chain([(wall_ms, point)]).map(|(ms, point)| TimeMark {
+        coverage.timeline.extend(useful.chain([(wall_ms, point)]).map(|(ms, point)| TimeMark {
             revision: point.revision,
             before_wall_ms: ms,
             after_wall_ms: ms,
@@ -193,7 +200,7 @@ fn add_backup(tracks: &mut [Track], keyspace: &KeyspaceBackup, objects: &Arc<Obj
     }
 }
 
-impl Track {
+impl SpanCoverage {
     /// Whether neither the history nor a backup has a state from before the selection.
     pub fn lacks_start(&self) -> bool {
         self.timeline.since() < self.oldest && self.first_base().is_none()
@@ -206,32 +213,37 @@ impl Track {
         let since = timeline.since().min(self.newest);
         let upto = timeline.upto(self.newest);
         let mut sources = if since < self.oldest { self.stored() } else { Vec::new() };
-        let (origin, since, join) = match sources.last().map(|last| last.upto) {
-            None if since >= self.oldest => (Origin::History, since, Join::First),
-            Some(reached) if reached >= self.oldest => (Origin::History, reached, Join::Overlap),
-            Some(reached) if reached >= upto => return sources,
-            Some(at) if empties_prefix && timeline.verdict(at, upto) == Verdict::Selected => {
-                (Origin::Empty, upto, Join::Gap(at))
+        let (origin, since, continuity) = match sources.last().map(|last| last.upto) {
+            None if since >= self.oldest => (Origin::History, since, Continuity::First),
+            Some(reached) if reached >= self.oldest => {
+                (Origin::History, reached, Continuity::Overlap)
             }
-            reached => (Origin::History, self.oldest, Join::Gap(reached.unwrap_or(since))),
+            Some(reached) if reached >= upto => return sources,
+            Some(at)
+                if empties_prefix
+                    && timeline.selection_match(at, upto) == SelectionMatch::Selected =>
+            {
+                (Origin::Empty, upto, Continuity::Gap(at))
+            }
+            reached => (Origin::History, self.oldest, Continuity::Gap(reached.unwrap_or(since))),
         };
         let upto = upto.max(since);
-        sources.push(Source { span: self.span, since, upto, origin, join, timeline });
+        sources.push(Source { span: self.span, since, upto, origin, continuity, timeline });
         sources
     }
 
     /// Returns the runs that lead from the start of the selection towards the history.
     pub fn stored(&self) -> Vec<Source> {
         let timeline = Arc::new(self.timeline.clone());
-        let source = |run: &StoredRun, since, join| Source {
+        let source = |run: &StoredRun, since, continuity| Source {
             span: self.span,
             since,
             upto: run.span.upto,
             origin: Origin::Backup(run.clone()),
-            join,
+            continuity,
             timeline: timeline.clone(),
         };
-        let first = self.first_base().map(|run| source(run, run.span.upto, Join::First));
+        let first = self.first_base().map(|run| source(run, run.span.upto, Continuity::First));
         let mut sources = Vec::from_iter(first);
         // Each iteration reaches a higher revision with another run, so the loop terminates.
         loop {
@@ -244,8 +256,8 @@ impl Track {
             let bases = later.filter(|run| run.is_base && run.span.upto < self.oldest);
             let base = bases.min_by_key(|run| run.span.upto);
             sources.push(match (continuing.filter(|_| !sources.is_empty()), base) {
-                (Some(run), _) => source(run, reached, Join::Increment),
-                (None, Some(run)) => source(run, run.span.upto, Join::Gap(reached)),
+                (Some(run), _) => source(run, reached, Continuity::Increment),
+                (None, Some(run)) => source(run, run.span.upto, Continuity::Gap(reached)),
                 (None, None) => return sources,
             });
         }
@@ -261,11 +273,13 @@ impl Track {
 impl Source {
     /// Decides whether a deletion in the gap before this source is selected. A gap that follows
     /// revision 0 reaches back to another incarnation, which the timeline does not cover.
-    pub fn gap_verdict(&self) -> Verdict {
-        match self.join {
-            Join::Gap(0) => Verdict::Uncertain,
-            Join::Gap(after) => self.timeline.verdict(after, self.since),
-            Join::First | Join::Increment | Join::Overlap => Verdict::Unselected,
+    pub fn gap_match(&self) -> SelectionMatch {
+        match self.continuity {
+            Continuity::Gap(0) => SelectionMatch::Uncertain,
+            Continuity::Gap(after) => self.timeline.selection_match(after, self.since),
+            Continuity::First | Continuity::Increment | Continuity::Overlap => {
+                SelectionMatch::Unselected
+            }
         }
     }
 

@@ -21,7 +21,7 @@ pub struct TimeBounds {
 
 /// The deletions to undo in one range.
 #[derive(Clone, Debug)]
-pub(super) enum Wanted {
+pub(super) enum RangeSelection {
     /// Those at these revisions.
     At(BTreeSet<u64>),
     /// Those after this revision.
@@ -32,7 +32,7 @@ pub(super) enum Wanted {
 
 /// Whether a deletion is among those to undo.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Verdict {
+pub(super) enum SelectionMatch {
     Unselected,
     Uncertain,
     Selected,
@@ -41,14 +41,14 @@ pub(super) enum Verdict {
 /// The selection in one range, with all that is known about the times of its deletions.
 #[derive(Clone, Debug)]
 pub(super) struct Timeline {
-    pub wanted: Wanted,
+    pub wanted: RangeSelection,
     /// By revision. Both times ascend too, because each mark includes what the others imply.
     marks: Vec<TimeMark>,
     pub now_ms: u64,
 }
 
 impl Timeline {
-    pub fn new(wanted: Wanted, now_ms: u64) -> Self {
+    pub fn new(wanted: RangeSelection, now_ms: u64) -> Self {
         Self { wanted, marks: Vec::new(), now_ms }
     }
 
@@ -83,9 +83,9 @@ impl Timeline {
     /// Returns the highest revision up to which no deletion can be selected.
     pub fn since(&self) -> u64 {
         let since = match &self.wanted {
-            Wanted::At(revisions) => revisions.first().map(|first| first.saturating_sub(1)),
-            Wanted::After(revision) => Some(*revision),
-            Wanted::Since(start_ms) => {
+            RangeSelection::At(revisions) => revisions.first().map(|first| first.saturating_sub(1)),
+            RangeSelection::After(revision) => Some(*revision),
+            RangeSelection::Since(start_ms) => {
                 let older = self.marks.partition_point(|mark| mark.before_wall_ms <= *start_ms);
                 self.marks[..older].last().map(|mark| mark.revision)
             }
@@ -97,8 +97,8 @@ impl Timeline {
     /// Returns the highest revision that can be selected in a range that has reached `newest`.
     pub fn upto(&self, newest: u64) -> u64 {
         match &self.wanted {
-            Wanted::At(revisions) => revisions.last().map_or(0, |last| newest.min(*last)),
-            Wanted::After(_) | Wanted::Since(_) => newest,
+            RangeSelection::At(revisions) => revisions.last().map_or(0, |last| newest.min(*last)),
+            RangeSelection::After(_) | RangeSelection::Since(_) => newest,
         }
     }
 
@@ -113,22 +113,22 @@ impl Timeline {
     }
 
     /// Decides whether a deletion after revision `after`, up to the higher `upto`, is selected.
-    pub fn verdict(&self, after: u64, upto: u64) -> Verdict {
+    pub fn selection_match(&self, after: u64, upto: u64) -> SelectionMatch {
         let (is_possible, is_certain) = match &self.wanted {
-            Wanted::At(revisions) => {
+            RangeSelection::At(revisions) => {
                 let selected = revisions.range(after + 1..=upto).count() as u64;
                 (selected > 0, selected == upto - after)
             }
-            Wanted::After(revision) => (upto > *revision, after >= *revision),
-            Wanted::Since(start_ms) => {
+            RangeSelection::After(revision) => (upto > *revision, after >= *revision),
+            RangeSelection::Since(start_ms) => {
                 let time = self.time(after, upto);
                 (time.latest_ms > *start_ms, time.earliest_ms >= *start_ms)
             }
         };
         match (is_possible, is_certain) {
-            (false, _) => Verdict::Unselected,
-            (true, false) => Verdict::Uncertain,
-            (true, true) => Verdict::Selected,
+            (false, _) => SelectionMatch::Unselected,
+            (true, false) => SelectionMatch::Uncertain,
+            (true, true) => SelectionMatch::Selected,
         }
     }
 }

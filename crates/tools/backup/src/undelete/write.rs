@@ -1,10 +1,10 @@
-//! The second pass of an undelete: writes back the deleted keys that the dry run (the [`Survey`])
-//! has found. Each write is conditional on the key's absence.
+//! The second pass of an undelete: writes back the deleted keys that the [`DryRun`] has found. Each
+//! write is conditional on the key's absence.
 //!
-//! A *part* is one range (shard) with its *sources*: the backups, and the old versions still in the
-//! cluster, from which deleted values are read. TTLs expire by each range's own clock, so they are
-//! converted to wall time. In [`Counts`], a key is `kept` if it exists again, and `left_out` if its
-//! TTL or lease has expired.
+//! Each range (shard) has its *sources*: the backups, and the old versions still in the cluster,
+//! from which deleted values are read. TTLs expire by each range's own clock, so they are converted
+//! to wall time. In [`Counts`], a key is `kept` if it exists again, and `left_out` if its TTL or
+//! lease has expired.
 
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ use holdfast_runtime::sleep;
 use holdfast_wire::v1::KeyVersion;
 use parking_lot::Mutex;
 
-use super::finder::{Finder, Value};
+use super::dry_run::ranges_at_once;
+use super::finder::{DeletionFinder, Value};
 use super::sources::RangeSources;
-use super::survey::ranges_at_once;
-use super::timeline::Verdict;
+use super::timeline::SelectionMatch;
 use super::{Counts, Options, Survey, Undelete, empty_scan, serving_name};
 use crate::snapshot::detached;
 use crate::{Error, Result};
@@ -34,35 +34,39 @@ const ROUNDS_MAX: u32 = 10_000;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// A key to put back.
-struct Candidate {
+struct PendingPut {
     version: KeyVersion,
     expires_wall_ms: Option<u64>,
 }
 
 impl Undelete<'_> {
-    /// Puts back the last value of each key that the survey has found.
+    /// Puts back the last value of each key that the dry run has found.
     ///
     /// # Errors
     /// Only some of the keys were put back; see [`Undelete::counts`].
     ///
     /// # Panics
-    /// If the survey has an [obstacle](Survey::obstacle): a gap in the sources that the options do
-    /// not accept.
+    /// If the dry run has a [gap that the options do not accept](DryRun::unaccepted_gap).
     pub async fn restore(&self, survey: &Survey) -> Result<Counts> {
         assert_eq!(survey.obstacle(), None, "an inexact result is the operator's choice");
         self.check_name().await?;
         let failure = Mutex::new(None);
-        let mut parts = Vec::new();
-        for part in &survey.parts {
+        let mut ranges = Vec::new();
+        for range_sources in &survey.ranges {
             // After a failure, the ranges in progress finish, so that their writes are counted.
-            parts.push(async {
+            ranges.push(async {
                 let has_failed = failure.lock().is_some();
-                if !has_failed && let Err(error) = self.restore_part(part, survey.options).await {
+                if !has_failed
+                    && let Err(error) = self.restore_range(range_sources, survey.options).await
+                {
                     failure.lock().get_or_insert(error);
                 }
             });
         }
-        stream::iter(parts).buffer_unordered(ranges_at_once(&survey.parts)?).collect::<()>().await;
+        stream::iter(ranges)
+            .buffer_unordered(ranges_at_once(&survey.ranges)?)
+            .collect::<()>()
+            .await;
         failure.into_inner().map_or(Ok(()), Err)?;
         self.check_name().await?;
         Ok(self.counts())
@@ -78,33 +82,38 @@ impl Undelete<'_> {
         Ok(())
     }
 
-    /// Puts back the keys of one range, which it reads from the backups and the history in `part`.
-    async fn restore_part(&self, part: &RangeSources, options: Options) -> Result<()> {
+    /// Puts back the keys of one range, which it reads from the backups and the history in
+    /// `range_sources`.
+    async fn restore_range(&self, range_sources: &RangeSources, options: Options) -> Result<()> {
         // The clock of a range can lag behind the wall time. A scan finds out by how much.
-        let mut clocks = empty_scan(&self.client, &self.prefix).range_id(part.range).start()?;
+        let mut clocks =
+            empty_scan(&self.client, &self.prefix).range_id(range_sources.range).start()?;
         clocks.next_page().await?;
         // Yields the deleted keys. The template is a read request with the keyspace and the prefix.
-        let mut finder = Finder::open(&self.client, &self.template(), &part.sources).await?;
+        let mut finder =
+            DeletionFinder::open(&self.client, &self.template(), &range_sources.sources).await?;
         let mut batch = Vec::new();
         let mut bytes = 0;
         while let Some(deleted) = finder.next().await? {
             // Deletions are dated only approximately, so it can be unknown whether this one is
             // among those that the user has selected.
-            if deleted.verdict == Verdict::Uncertain && !options.include_uncertain {
+            if deleted.selection_match == SelectionMatch::Uncertain && !options.include_uncertain {
                 continue;
             }
-            // `ahead_ms` is the offset of wall time from the range's clock, if a backup has
+            // `clock_offset_ms` is the offset of wall time from the range's clock, if a backup has
             // recorded it.
-            let Value { version, ahead_ms } = deleted.last;
+            let Value { version, clock_offset_ms } = deleted.last;
             let expires_at_ms = Some(version.expires_at_ms).filter(|ms| *ms != 0);
             let entry = Entry { key: version.key.clone(), expires_at_ms, ..Entry::default() };
-            let expires_wall_ms = match ahead_ms {
-                Some(ahead_ms) => expires_at_ms.map(|ms| ms.saturating_add_signed(ahead_ms)),
+            let expires_wall_ms = match clock_offset_ms {
+                Some(clock_offset_ms) => {
+                    expires_at_ms.map(|ms| ms.saturating_add_signed(clock_offset_ms))
+                }
                 None => clocks.expires_at_wall_ms(&entry),
             };
             bytes += version.key.len() + version.value.len();
             // `detached` copies the version, so that it does not keep its read buffer in memory.
-            batch.push(Candidate { version: detached(version), expires_wall_ms });
+            batch.push(PendingPut { version: detached(version), expires_wall_ms });
             if batch.len() == BATCH_OPERATIONS_MAX || bytes >= BATCH_BYTES {
                 self.write(std::mem::take(&mut batch)).await?;
                 bytes = 0;
@@ -114,7 +123,7 @@ impl Undelete<'_> {
     }
 
     /// Writes the keys that do not exist, and counts the outcomes.
-    async fn write(&self, mut pending: Vec<Candidate>) -> Result<()> {
+    async fn write(&self, mut pending: Vec<PendingPut>) -> Result<()> {
         let mut attempts = 0;
         for _ in 0..ROUNDS_MAX {
             let failure;
@@ -139,8 +148,8 @@ impl Undelete<'_> {
     /// Sends one batch. Returns the keys that have failed, with the most severe of their errors.
     async fn write_once(
         &self,
-        mut pending: Vec<Candidate>,
-    ) -> Result<(Vec<Candidate>, Option<holdfast_client::Error>)> {
+        mut pending: Vec<PendingPut>,
+    ) -> Result<(Vec<PendingPut>, Option<holdfast_client::Error>)> {
         let mut batch = self.client.batch();
         let mut puts = Vec::new();
         let before = pending.len();
@@ -169,7 +178,7 @@ impl Undelete<'_> {
     }
 }
 
-impl Candidate {
+impl PendingPut {
     /// Returns the write; `None` if the key has less time left than the shortest TTL.
     fn put(&self, now: Duration) -> Option<Operation> {
         let KeyVersion { key, value, lease_id, .. } = &self.version;

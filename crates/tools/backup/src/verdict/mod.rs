@@ -1,19 +1,19 @@
 //! Decides whether the result of a backup, restore or recovery would lack data, so that no command
 //! loses data without the operator's consent.
 //!
-//! A command describes its result as a [`State`], with one revision for each *span*: the interval
-//! of key hashes that a shard owns. [`judge`] compares that with the [`Evidence`]: the backups in
-//! the *store* (a directory or bucket), and the cluster's records of its backups. Each case of
-//! missing or outdated data is a [`Gap`].
+//! A command describes its result as a [`ResultState`], with one revision for each *span*: the
+//! interval of key hashes that a shard owns. [`find_gaps`] compares that with the [`KnownBackups`]:
+//! those in the *store* (a directory or bucket), and the cluster's records of its backups. Each
+//! case of missing or outdated data is a [`Gap`].
 //!
 //! Example: a restore uses Monday's backup, which has a span at revision 7. The store also has a
 //! *salvage*, an emergency backup that was read from single replicas without a quorum, with that
 //! span at revision 9. The restore would lose revisions 8 and 9, which is a gap.
 //!
-//! A *cut* is a consistent state of all spans, and a [`Moment`] is a cut with the backup that
+//! A *cut* is a consistent state of all spans, and a [`BackupCut`] is a cut with the backup that
 //! records it. The `Catalog` lists the backups, and a backup's *manifest* describes its content.
 //!
-//! Invariant: no other code decides whether a result is complete. [`Verdict::require`] refuses a
+//! Invariant: no other code decides whether a result is complete. [`GapReport::require`] refuses a
 //! gap that the operator has not accepted.
 
 mod state;
@@ -24,7 +24,7 @@ use holdfast_env::defect;
 use holdfast_model::{Span, Splits};
 use holdfast_wire::v1::{BackupSchedule, Keyspace};
 
-pub(crate) use self::state::{ClusterHistory, KeyspaceState, State};
+pub(crate) use self::state::{ClusterHistory, KeyspaceState, ResultState};
 use crate::catalog::{Catalog, Moment};
 use crate::format::{KeyspaceSummary, Manifest, Summary, format_time};
 use crate::merge::overlap;
@@ -32,7 +32,7 @@ use crate::{Error, Result, tenants};
 
 /// The missing or outdated data of a result.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Verdict {
+pub struct GapReport {
     /// The gaps, each once.
     pub gaps: Vec<Gap>,
 }
@@ -65,7 +65,7 @@ pub enum Kind {
 }
 
 /// All that a result is compared with.
-pub(crate) struct Evidence<'a> {
+pub(crate) struct KnownBackups<'a> {
     pub catalog: &'a Catalog,
     /// The time up to which the result should be the newest; `None` if one backup was requested.
     pub at_ms: Option<u64>,
@@ -77,30 +77,34 @@ pub(crate) struct Evidence<'a> {
     pub schedules: &'a [BackupSchedule],
 }
 
-/// Compares `state` with all evidence. Cost: reads the manifest of the newest backup of each scope
-/// (set of keyspaces and prefix), and of the salvages since the last recovery.
-pub(crate) async fn judge(state: &State, evidence: &Evidence<'_>) -> Verdict {
-    // Start with the gaps that need no comparison. Only a state that may be outdated (`is_at_risk`)
-    // is compared with the backups.
-    let mut verdict = state.own_gaps(evidence.is_wanted);
-    let Some(at_ms) = evidence.at_ms.filter(|_| state.is_at_risk()) else { return verdict };
-    let catalog = evidence.catalog;
-    // If the result is a live cluster, `history` has its records of backups and recoveries. A
-    // `forgotten` backup has changes that this cluster has since lost, as in a rollback of its
-    // disks.
-    for backup in state.history.iter().flat_map(|history| history.forgotten(catalog)) {
+/// Compares `state` with all known backups. Cost: reads the manifest of the newest backup of each
+/// scope (set of keyspaces and prefix), and of the salvages since the last recovery.
+pub(crate) async fn find_gaps(state: &ResultState, known_backups: &KnownBackups<'_>) -> GapReport {
+    // Start with the gaps that need no comparison. Only a state that may be outdated is compared
+    // with the backups.
+    let mut verdict = state.own_gaps(known_backups.is_wanted);
+    let Some(at_ms) = known_backups.at_ms.filter(|_| state.may_be_outdated()) else {
+        return verdict;
+    };
+    let catalog = known_backups.catalog;
+    // If the result is a live cluster, `history` has its records of backups and recoveries. They
+    // reveal backups with changes that this cluster has since lost, as in a rollback of its disks.
+    for backup in
+        state.history.iter().flat_map(|history| history.backups_with_lost_changes(catalog))
+    {
         let (id, time) = (&backup.id, format_time(backup.wall_ms()));
         let text = format!("the cluster has lost changes that backup {id} of {time} has");
         verdict.add(Gap { backup: Some(id.clone()), ..Gap::new(Kind::Outdated, text) });
     }
     // The backups to compare with, each with the keyspaces to compare.
-    let comparisons = comparisons(state, evidence, at_ms);
-    for (moment, keyspaces) in &comparisons {
-        match catalog.manifest(&moment.backup.summary.id).await {
+    let comparisons = comparisons(state, known_backups, at_ms);
+    for (backup_cut, keyspaces) in &comparisons {
+        match catalog.manifest(&backup_cut.backup.summary.id).await {
             Ok(manifest) => {
-                let comparison = Comparison { moment: *moment, manifest: &manifest, state };
-                let gaps =
-                    keyspaces.iter().filter_map(|one| comparison.keyspace(one, evidence.prefix));
+                let comparison = Comparison { backup_cut: *backup_cut, manifest: &manifest, state };
+                let gaps = keyspaces
+                    .iter()
+                    .filter_map(|one| comparison.keyspace(one, known_backups.prefix));
                 gaps.chain(comparison.users()).for_each(|gap| verdict.add(gap));
             }
             Err(error) => verdict.add(Gap::unreadable(error)),
@@ -109,21 +113,25 @@ pub(crate) async fn judge(state: &State, evidence: &Evidence<'_>) -> Verdict {
     // An unreadable backup may be newer than the newest readable one with these keys.
     for own_keyspace in state.keyspaces.iter().filter(|one| !one.spans.is_empty()) {
         // Whether a backup has all keys of this keyspace, or is older than the keyspace.
-        let has_all = |moment: &Moment<'_>| {
-            own_keyspace.prefix.starts_with(&moment.backup.summary.scope.prefix)
-                && moment.keyspaces().iter().any(|one| one.id == own_keyspace.settings.id)
-                || state.has_created_since(own_keyspace, *moment)
+        let has_all = |backup_cut: &Moment<'_>| {
+            own_keyspace.prefix.starts_with(&backup_cut.backup.summary.scope.prefix)
+                && backup_cut.keyspaces().iter().any(|one| one.id == own_keyspace.settings.id)
+                || state.has_created_since(own_keyspace, *backup_cut)
         };
-        let uncertainty = catalog.uncertainty(catalog.newest_readable(at_ms, has_all), at_ms);
-        uncertainty.into_iter().for_each(|error| verdict.add(Gap::unreadable(error)));
+        let possible_newer_cut =
+            catalog.possible_newer_cut(catalog.newest_readable(at_ms, has_all), at_ms);
+        possible_newer_cut.into_iter().for_each(|error| verdict.add(Gap::unreadable(error)));
     }
     // The cluster may have recorded a backup that this store lacks.
-    let unstored = evidence.schedules.iter().filter_map(|one| unstored(evidence, one, at_ms));
-    unstored.for_each(|text| verdict.add(Gap::new(Kind::Outdated, text)));
+    let missing_from_store = known_backups
+        .schedules
+        .iter()
+        .filter_map(|one| missing_from_store(known_backups, one, at_ms));
+    missing_from_store.for_each(|text| verdict.add(Gap::new(Kind::Outdated, text)));
     verdict
 }
 
-impl Verdict {
+impl GapReport {
     /// Adds a gap, unless it is known.
     pub fn add(&mut self, gap: Gap) {
         if self.gaps.iter().all(|known| known.text != gap.text) {
@@ -137,7 +145,7 @@ impl Verdict {
     }
 
     /// Returns the first gap of a kind that the operator has not accepted.
-    pub fn obstacle(&self, accepts: impl Fn(Kind) -> bool) -> Option<&Gap> {
+    pub fn first_unaccepted(&self, accepts: impl Fn(Kind) -> bool) -> Option<&Gap> {
         self.gaps.iter().find(|gap| !accepts(gap.kind))
     }
 
@@ -153,7 +161,7 @@ impl Verdict {
     ) -> Result<()> {
         let gaps = self.texts().join(". Also, ");
         let refusal = || Error::Invalid(format!("{result} would be incomplete: {gaps}. {remedy}"));
-        self.obstacle(accepts).map_or(Ok(()), |_| Err(refusal()))
+        self.first_unaccepted(accepts).map_or(Ok(()), |_| Err(refusal()))
     }
 }
 
@@ -172,11 +180,11 @@ impl Gap {
 
 /// Returns the cuts that can have the newest data of wanted keys, each with those keyspaces.
 fn comparisons<'a>(
-    state: &State,
-    evidence: &Evidence<'a>,
+    state: &ResultState,
+    known_backups: &KnownBackups<'a>,
     at_ms: u64,
 ) -> Vec<(Moment<'a>, Vec<&'a KeyspaceSummary>)> {
-    let backups = evidence.catalog.backups().iter();
+    let backups = known_backups.catalog.backups().iter();
     let current = backups.filter(|backup| backup.summary.lineage() >= state.lineage);
     let moments = current.filter_map(|backup| {
         let mut cuts = backup.summary.cuts.iter().filter(|cut| cut.wall_ms <= at_ms);
@@ -194,15 +202,16 @@ fn comparisons<'a>(
     let mut seen = BTreeSet::<(&str, &[u8])>::new();
     // Set at the newest cut of the whole cluster: the only keyspaces that older cuts can add to.
     let mut lacking: Option<&[String]> = None;
-    for moment in moments.into_iter().rev() {
-        let summary = &moment.backup.summary;
+    for backup_cut in moments.into_iter().rev() {
+        let summary = &backup_cut.backup.summary;
         let prefix = &*summary.scope.prefix;
-        let mut keyspaces = moment.keyspaces();
+        let mut keyspaces = backup_cut.keyspaces();
         keyspaces.retain(|KeyspaceSummary { name, .. }| {
             let is_superseded = lacking.is_some_and(|lacking| !lacking.contains(name))
                 || (0..=prefix.len()).any(|end| seen.contains(&(name.as_str(), &prefix[..end])));
-            (evidence.is_wanted)(name)
-                && (prefix.starts_with(evidence.prefix) || evidence.prefix.starts_with(prefix))
+            (known_backups.is_wanted)(name)
+                && (prefix.starts_with(known_backups.prefix)
+                    || known_backups.prefix.starts_with(prefix))
                 && (summary.is_salvage || !is_superseded)
         });
         let is_whole = summary.scope.keyspaces.is_empty();
@@ -210,25 +219,25 @@ fn comparisons<'a>(
             seen.extend(keyspaces.iter().map(|one| (one.name.as_str(), prefix)));
         }
         if !keyspaces.is_empty() || is_whole && lacking.is_none() {
-            found.push((moment, keyspaces));
+            found.push((backup_cut, keyspaces));
         }
-        lacking = lacking.or((is_whole && !summary.is_salvage).then_some(&moment.cut.lacking));
+        lacking = lacking.or((is_whole && !summary.is_salvage).then_some(&backup_cut.cut.lacking));
     }
     found
 }
 
 /// A cut in the store that the result is compared with.
 struct Comparison<'a> {
-    moment: Moment<'a>,
+    backup_cut: Moment<'a>,
     manifest: &'a Manifest,
-    state: &'a State,
+    state: &'a ResultState,
 }
 
 impl Comparison<'_> {
     fn keyspace(&self, summary: &KeyspaceSummary, wanted: &[u8]) -> Option<Gap> {
-        let Self { moment, state, .. } = *self;
+        let Self { backup_cut, state, .. } = *self;
         let (saved, name) = (self.manifest.keyspace(summary.id)?, &summary.name);
-        let is_later = state.precedes(moment);
+        let is_later = state.precedes(backup_cut);
         let Some(own_keyspace) = state.keyspaces.iter().find(|one| one.settings.id == summary.id)
         else {
             let is_named = state.keyspaces.iter().any(|one| one.settings.name == *name);
@@ -236,12 +245,12 @@ impl Comparison<'_> {
             let text = format!("keyspace {name:?}, which is left out");
             return (is_left_out && !summary.is_suspended).then(|| self.gap(&text));
         };
-        let prefix = &*moment.backup.summary.scope.prefix;
+        let prefix = &*backup_cut.backup.summary.scope.prefix;
         if !prefix.starts_with(&own_keyspace.prefix) && !wanted.starts_with(&own_keyspace.prefix) {
             return Some(self.gap(&format!("other keys of keyspace {name:?}")));
         }
         let missing: Vec<_> = saved.spans.iter().filter(|span| span.is_missing).collect();
-        let points = saved.points(moment.cut.wall_ms).unwrap_or_default().into_iter();
+        let points = saved.points(backup_cut.cut.wall_ms).unwrap_or_default().into_iter();
         let points =
             points.filter(|at| missing.iter().all(|it| !it.span().contains(at.span.start)));
         let spans: Vec<_> =
@@ -265,12 +274,13 @@ impl Comparison<'_> {
 
     fn users(&self) -> Option<Gap> {
         let (own, saved) = (self.state.users.as_ref()?, self.manifest.contents.users.as_ref()?);
-        let is_newer = self.state.precedes(self.moment) && !tenants::are_equal(own, &saved.content);
+        let is_newer =
+            self.state.precedes(self.backup_cut) && !tenants::are_equal(own, &saved.content);
         is_newer.then(|| self.gap("newer users, roles or tenants"))
     }
 
     fn gap(&self, what: &str) -> Gap {
-        let summary = &self.moment.backup.summary;
+        let summary = &self.backup_cut.backup.summary;
         let kind = if summary.is_salvage { "salvage" } else { "backup" };
         let text = format!("{kind} {} has {what}", summary.id);
         Gap { backup: Some(summary.id.clone()), ..Gap::new(Kind::Outdated, text) }
@@ -300,11 +310,16 @@ fn has_settings(own: &Keyspace, saved: &Keyspace) -> bool {
 }
 
 /// Describes what a schedule has up to `at_ms`, and the store does not.
-fn unstored(evidence: &Evidence<'_>, schedule: &BackupSchedule, at_ms: u64) -> Option<String> {
-    let (catalog, name, last) = (evidence.catalog, &schedule.name, schedule.last.as_ref()?);
+fn missing_from_store(
+    known_backups: &KnownBackups<'_>,
+    schedule: &BackupSchedule,
+    at_ms: u64,
+) -> Option<String> {
+    let (catalog, name, last) = (known_backups.catalog, &schedule.name, schedule.last.as_ref()?);
     let all = || catalog.backups().iter().map(|backup| &backup.summary);
     let own = all().rfind(|backup| backup.schedule == *name).map(|backup| &backup.scope.keyspaces);
-    if own.is_some_and(|own| !own.is_empty() && !own.iter().any(|it| (evidence.is_wanted)(it))) {
+    if own.is_some_and(|own| !own.is_empty() && !own.iter().any(|it| (known_backups.is_wanted)(it)))
+    {
         return None;
     }
     let is_complete = |it: &Summary| {

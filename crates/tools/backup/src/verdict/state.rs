@@ -1,10 +1,10 @@
 //! Describes the result of a backup, restore or recovery, so that it can be checked for *gaps*:
-//! data that it lacks, or has in an older state than some backup. A [`Verdict`] lists the gaps.
+//! data that it lacks, or has in an older state than some backup. A [`GapReport`] lists the gaps.
 //!
-//! A `State` holds revisions, not data. Each shard owns a *span* of key hashes, and counts its own
-//! revisions. For example, a restore may have the keyspace `shop` with one span at revision 7, and
-//! no data for the other span. The second span is a gap in any case. The first is one only if a
-//! backup has a newer revision of it.
+//! A `ResultState` holds revisions, not data. Each shard owns a *span* of key hashes, and counts
+//! its own revisions. For example, a restore may have the keyspace `shop` with one span at revision
+//! 7, and no data for the other span. The second span is a gap in any case. The first is one only
+//! if a backup has a newer revision of it.
 //!
 //! Revisions are reused after a cluster has lost its latest changes, in a recovery from a lost
 //! majority or a rollback of its disks. The *lineage* counts these events, and is compared first.
@@ -12,7 +12,7 @@
 //! Terms:
 //! * *Range 0* is the shard with the cluster's metadata: keyspace names, settings and users.
 //! * A *cut* is a consistent state of all spans. A backup has its own cut, and may record others
-//!   since the previous backup. A [`Moment`] is a cut with its backup.
+//!   since the previous backup. A [`BackupCut`] is a cut with its backup.
 //! * A *source* is a backup or a cluster from which data is taken.
 //! * A *salvage* is a backup read from single replicas without a quorum.
 //! * A backup's `scope` lists the keyspaces that it is limited to, and is empty if it has all.
@@ -24,7 +24,7 @@ use holdfast_env::defect;
 use holdfast_model::Span;
 use holdfast_wire::v1::{Keyspace, ListSchedulesResponse};
 
-use super::{Gap, Kind, Verdict};
+use super::{Gap, GapReport, Kind};
 use crate::catalog::{Catalog, Moment};
 use crate::format::{Manifest, Summary};
 use crate::newest::Lineage;
@@ -32,7 +32,7 @@ use crate::{Error, Snapshot};
 
 /// A state of a cluster, or of some of its keyspaces.
 #[derive(Debug, Default)]
-pub(crate) struct State {
+pub(crate) struct ResultState {
     pub lineage: Lineage,
     /// The revision of range 0 that its names, settings and users reflect. `u64::MAX` means that
     /// range 0 is known to have lost nothing.
@@ -55,7 +55,7 @@ pub(crate) struct State {
     pub history: Option<ClusterHistory>,
 }
 
-/// One keyspace of a [`State`].
+/// One keyspace of a [`ResultState`].
 #[derive(Debug)]
 pub(crate) struct KeyspaceState {
     pub settings: Keyspace,
@@ -74,7 +74,7 @@ pub(crate) struct ClusterHistory {
     pub schedules: ListSchedulesResponse,
 }
 
-impl State {
+impl ResultState {
     /// Returns the state of a cut, without its keyspaces and users.
     pub fn of(Moment { backup, cut }: Moment<'_>) -> Self {
         let summary = &backup.summary;
@@ -111,8 +111,8 @@ impl State {
     }
 
     /// Returns the gaps that the state shows by itself, without a comparison with backups.
-    pub fn own_gaps(&self, is_wanted: &dyn Fn(&str) -> bool) -> Verdict {
-        let mut verdict = Verdict::default();
+    pub fn own_gaps(&self, is_wanted: &dyn Fn(&str) -> bool) -> GapReport {
+        let mut verdict = GapReport::default();
         self.skipped.iter().for_each(|error| verdict.add(Gap::unreadable(error.clone())));
         for name in self.lacking.iter().filter(|name| is_wanted(name)) {
             let is_held = self.keyspaces.iter().any(|keyspace| keyspace.settings.name == *name);
@@ -137,27 +137,31 @@ impl State {
     }
 
     /// Whether it may be outdated, so that it must be compared with the backups.
-    pub(super) fn is_at_risk(&self) -> bool {
+    pub(super) fn may_be_outdated(&self) -> bool {
         self.system_revision < u64::MAX
             || self.history.is_some()
             || self.keyspaces.iter().any(|keyspace| !keyspace.spans.is_empty())
     }
 
-    /// Whether a keyspace was created after `moment`, so that no earlier backup has it.
-    pub(super) fn has_created_since(&self, keyspace: &KeyspaceState, moment: Moment<'_>) -> bool {
-        let summary = &moment.backup.summary;
-        let ids = summary.keyspaces.iter().map(|one| &one.id).chain(&moment.cut.lacking_ids);
+    /// Whether a keyspace was created after `backup_cut`, so that no earlier backup has it.
+    pub(super) fn has_created_since(
+        &self,
+        keyspace: &KeyspaceState,
+        backup_cut: Moment<'_>,
+    ) -> bool {
+        let summary = &backup_cut.backup.summary;
+        let ids = summary.keyspaces.iter().map(|one| &one.id).chain(&backup_cut.cut.lacking_ids);
         // IDs ascend. The backup must have all keyspaces, and must not be later than this state: a
         // later one would also lack a keyspace that was dropped meanwhile.
-        (summary.scope.keyspaces.is_empty() && !summary.is_salvage && !self.precedes(moment))
+        (summary.scope.keyspaces.is_empty() && !summary.is_salvage && !self.precedes(backup_cut))
             && ids.max() < Some(&keyspace.settings.id)
     }
 
-    /// Whether `moment` has a later state of range 0.
-    pub(super) fn precedes(&self, moment: Moment<'_>) -> bool {
-        let summary = &moment.backup.summary;
+    /// Whether `backup_cut` has a later state of range 0.
+    pub(super) fn precedes(&self, backup_cut: Moment<'_>) -> bool {
+        let summary = &backup_cut.backup.summary;
         let (own, other) = match self.cut_ms {
-            Some(time_ms) => (time_ms, moment.cut.wall_ms),
+            Some(time_ms) => (time_ms, backup_cut.cut.wall_ms),
             None => (self.system_revision, summary.system_revision),
         };
         (self.lineage, own) < (summary.lineage(), other)
@@ -179,7 +183,7 @@ impl KeyspaceState {
 impl ClusterHistory {
     /// Returns the newest backup of each schedule if it is not in the cluster's past. That proves a
     /// loss: the disks were rolled back, the nodes are copies, or a recovery has kept older data.
-    pub fn forgotten<'a>(&self, catalog: &'a Catalog) -> Vec<&'a Summary> {
+    pub fn backups_with_lost_changes<'a>(&self, catalog: &'a Catalog) -> Vec<&'a Summary> {
         let mut all: Vec<_> = catalog.backups().iter().map(|backup| &backup.summary).collect();
         all.sort_by_key(|summary| std::cmp::Reverse(summary.rank()));
         // Only a backup shows that the losses before it were accepted, and a salvage does not.
@@ -191,12 +195,12 @@ impl ClusterHistory {
                 && (seen.insert((&it.schedule, it.is_salvage)) || self.has_noted_loss(it))
         });
         // `defect!` is true only if a test enables the seeded bug: a rollback goes unreported.
-        all.retain(|one| self.has_forgotten(one) && !defect!(SETBACK_ACCEPTED));
+        all.retain(|one| self.has_lost_changes_of(one) && !defect!(SETBACK_ACCEPTED));
         all
     }
 
     /// Whether `backup` is not in the cluster's past, even if the operator has accepted that.
-    pub fn has_forgotten(&self, backup: &Summary) -> bool {
+    pub fn has_lost_changes_of(&self, backup: &Summary) -> bool {
         if backup.recoveries < self.recoveries {
             let later = (self.recoveries - backup.recoveries - 1) as usize;
             let known = self.schedules.recovered_revisions.get(later);
@@ -209,7 +213,7 @@ impl ClusterHistory {
             begun_ms = begun_ms.max(Some(self.schedules.deleted_cut_wall_ms));
         }
         self.system_revision < backup.system_revision
-            || backup.is_announced && begun_ms < Some(backup.wall_ms())
+            || backup.is_recorded_in_advance && begun_ms < Some(backup.wall_ms())
             || self.has_noted_loss(backup)
     }
 

@@ -270,7 +270,7 @@ async fn bad_manifest_neither_hides_other_backups_nor_is_skipped() {
     let cluster = archive.choose_cluster(Some("ABAB")).await.unwrap();
     let catalog = Catalog::load(archive, &cluster).await.unwrap();
     assert_eq!((catalog.backups().len(), &catalog.unreadable()[0].id), (2, &ids[1].id));
-    let at = |at: usize| catalog.backup(&ids[at].id).unwrap().moment();
+    let at = |at: usize| catalog.backup(&ids[at].id).unwrap().own_cut();
     assert!(catalog.resolve(at(0), 1).await.is_ok());
     assert!(matches!(catalog.resolve(at(2), 1).await, Err(Error::Corrupt { .. })));
     let newest = holdfast_backup::restore::RangeSource::find(&catalog, 1, Span::ALL).await;

@@ -33,7 +33,7 @@ async fn salvage_reads_the_newest_replicas_and_reports_the_spans_that_no_node_ha
         assert!(world.reported(text), "{text}");
     }
     let catalog = world.catalog().await;
-    let found = restored(&catalog, catalog.backup(&salvage.id).unwrap().moment()).await;
+    let found = restored(&catalog, catalog.backup(&salvage.id).unwrap().own_cut()).await;
     let [mut shop, jobs] =
         ["shop", "jobs"].map(|name| world.with(|state| state.keyspace(name).keys_at(|_| u64::MAX)));
     shop.retain(|key, _| position(key) >> 62 != 3);
@@ -56,7 +56,7 @@ async fn salvage_of_a_range_that_loses_its_history_continues_at_a_later_revision
     });
     let salvage = world.job.salvage(&[], pending()).await.unwrap().summary;
     let catalog = world.catalog().await;
-    let found = restored(&catalog, catalog.backup(&salvage.id).unwrap().moment()).await;
+    let found = restored(&catalog, catalog.backup(&salvage.id).unwrap().own_cut()).await;
     assert_eq!(found["jobs"].len(), 41);
 }
 
@@ -82,6 +82,6 @@ async fn salvage_reads_each_half_of_a_split_that_its_map_lacks_at_its_own_revisi
     });
     let salvage = world.job.salvage(&[], pending()).await.unwrap().summary;
     let catalog = world.catalog().await;
-    let found = restored(&catalog, catalog.backup(&salvage.id).unwrap().moment()).await;
+    let found = restored(&catalog, catalog.backup(&salvage.id).unwrap().own_cut()).await;
     assert_eq!(found["jobs"], world.with(|state| state.keyspace("jobs").keys_at(|_| u64::MAX)));
 }

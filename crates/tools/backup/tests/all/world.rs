@@ -113,22 +113,22 @@ impl World {
     /// Checks each recorded cut against the cluster's keys at that time, and returns their number.
     pub async fn check_cuts(&self) -> usize {
         let catalog = self.catalog().await;
-        for moment in catalog.moments() {
-            let mut expected = self.with(|state| state.cuts[&moment.cut.wall_ms].clone());
-            expected.retain(|name, _| !moment.cut.lacking.contains(name));
-            let prefix = &moment.backup.summary.scope.prefix;
+        for backup_cut in catalog.moments() {
+            let mut expected = self.with(|state| state.cuts[&backup_cut.cut.wall_ms].clone());
+            expected.retain(|name, _| !backup_cut.cut.lacking.contains(name));
+            let prefix = &backup_cut.backup.summary.scope.prefix;
             expected.values_mut().for_each(|keys| keys.retain(|key, _| key.starts_with(prefix)));
-            assert_eq!(restored(&catalog, moment).await, expected, "{moment:?}");
+            assert_eq!(restored(&catalog, backup_cut).await, expected, "{backup_cut:?}");
         }
         catalog.moments().len()
     }
 }
 
-/// Returns the keys of each keyspace at `moment`, by replaying all runs.
-pub async fn restored(catalog: &Catalog, moment: Moment<'_>) -> BTreeMap<String, Keys> {
+/// Returns the keys of each keyspace at `backup_cut`, by replaying all runs.
+pub async fn restored(catalog: &Catalog, backup_cut: Moment<'_>) -> BTreeMap<String, Keys> {
     let mut keyspaces = BTreeMap::new();
-    for keyspace in moment.keyspaces() {
-        let resolved = catalog.resolve(moment, keyspace.id).await.unwrap();
+    for keyspace in backup_cut.keyspaces() {
+        let resolved = catalog.resolve(backup_cut, keyspace.id).await.unwrap();
         let mut replay = Keyspace::default();
         for layer in &resolved.layers {
             for span in &layer.spans {

@@ -3,15 +3,13 @@
 //!
 //! The user *selects* deletions by a key prefix, and by a period or revisions. The old values come
 //! from *sources*: backups, and the *history* of old versions that each range (shard) retains. Two
-//! things can make the result inexact, and either is an *obstacle* that stops the undelete unless
-//! the options accept it:
+//! things can make the result inexact, and either stops the undelete unless the options accept it:
 //! * A *gap* is an interval of revisions that no source has. If the last backup ends at revision 50
 //!   and the history begins at 70, a key that was written at 55 and deleted at 60 cannot be found.
 //! * A deletion is *uncertain* if it may or may not be selected. An example is one that is only
 //!   known to lie between 9:58 and 10:02, if the period begins at 10:00.
 //!
-//! In the code, a `part` is one range with its list of sources, and a `run` is the sorted versions
-//! that one backup stores for a range.
+//! A *run* is the sorted versions that one backup stores for a range.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -22,10 +20,10 @@ use holdfast_env::defect;
 use holdfast_model::{History, RangeId};
 use parking_lot::Mutex;
 
-use super::finder::{Deleted, Finder};
+use super::finder::{DeletedKey, DeletionFinder};
 use super::select::Selected;
-use super::sources::{Join, Origin, RangeSources, Source, StoredRun};
-use super::timeline::{TimeBounds, Verdict};
+use super::sources::{Continuity, Origin, RangeSources, Source, StoredRun};
+use super::timeline::{SelectionMatch, TimeBounds};
 use super::{Options, Selection, Undelete};
 use crate::catalog::Catalog;
 use crate::format::FRAME_BYTES;
@@ -34,7 +32,7 @@ use crate::{Error, Result};
 
 /// Maximum number of ranges that are read at the same time.
 const RANGES_AT_ONCE: usize = 4;
-/// Number of the largest deletions that a survey keeps track of.
+/// Number of the largest deletions that a dry run keeps track of.
 const DELETIONS_MAX: usize = 5_000;
 /// Maximum size of the frames (blocks of backup files) that are in memory at the same time.
 const FRAMES_BYTES_MAX: u64 = 512 << 20;
@@ -47,7 +45,8 @@ pub struct Survey {
     pub uncertain_keys: u64,
     /// The largest deletions, the largest first. Thousands of smaller ones may be missing.
     pub deletions: Vec<Deletion>,
-    /// The selected revisions that no source has. If they are an obstacle, no key is counted.
+    /// The selected revisions that no source has. Unless the options accept them, no key is
+    /// counted.
     pub gaps: Vec<Gap>,
     /// The reason why a backup was skipped, which may explain a gap.
     pub damage: Option<Error>,
@@ -58,7 +57,7 @@ pub struct Survey {
     /// The options that it was made with.
     pub options: Options,
     /// The sources of each range that has keys to put back.
-    pub(super) parts: Vec<RangeSources>,
+    pub(super) ranges: Vec<RangeSources>,
 }
 
 /// The keys under the prefix that one revision has deleted.
@@ -91,7 +90,7 @@ pub struct Gap {
 impl Survey {
     /// Returns the kind of gap that the options do not accept, if there is one.
     pub fn obstacle(&self) -> Option<Kind> {
-        Some(self.verdict().obstacle(|_| self.options.allow_partial)?.kind)
+        Some(self.verdict().first_unaccepted(|_| self.options.allow_partial)?.kind)
     }
 
     /// Whether the keys to put back are known to include all selected ones.
@@ -101,14 +100,14 @@ impl Survey {
 
     /// Lists the reasons why the result may be incomplete. Unlike [`Gap`], a `verdict::Gap` is any
     /// such reason, including uncertain deletions.
-    fn verdict(&self) -> verdict::Verdict {
+    fn verdict(&self) -> verdict::GapReport {
         let is_uncertain = self.uncertain_keys > 0 && !self.options.include_uncertain;
         let found = [
             (!self.gaps.is_empty(), Kind::Absent, "no source has some revisions"),
             (is_uncertain, Kind::Uncertain, "some deletions may be outside the selection"),
         ];
         let gaps = found.into_iter().filter(|(applies, ..)| *applies);
-        verdict::Verdict {
+        verdict::GapReport {
             gaps: gaps.map(|(_, kind, text)| verdict::Gap::new(kind, text.into())).collect(),
         }
     }
@@ -126,17 +125,18 @@ impl Undelete<'_> {
         store: Option<&Catalog>,
         options: Options,
     ) -> Result<Survey> {
-        let Selected { parts, since_wall_ms, damage } = self.select(selection, store).await?;
+        let SelectedSources { ranges, since_wall_ms, damage } =
+            self.select(selection, store).await?;
         let mut survey = Survey {
             keys: 0,
             uncertain_keys: 0,
             deletions: Vec::new(),
-            gaps: parts.iter().flat_map(gaps).collect(),
+            gaps: ranges.iter().flat_map(gaps).collect(),
             damage,
             since_wall_ms,
-            cut_wall_ms: parts.iter().flat_map(runs).map(|run| run.wall_ms).max(),
+            cut_wall_ms: ranges.iter().flat_map(runs).map(|run| run.wall_ms).max(),
             options,
-            parts: Vec::new(),
+            ranges: Vec::new(),
         };
         // `defect!` is true only if a test enables the seeded bug: the configured length of the
         // history is trusted, instead of what the ranges really retain.
@@ -146,41 +146,44 @@ impl Undelete<'_> {
         if survey.obstacle().is_some() {
             return Ok(survey);
         }
-        // Locked because the surveys of all ranges add to it.
-        let found = Mutex::new(Tally::default());
-        let at_once = ranges_at_once(&parts)?;
-        let surveys: Vec<_> =
-            parts.into_iter().map(|part| self.survey_part(part, &found)).collect();
-        let parts: Vec<_> = stream::iter(surveys).buffered(at_once).try_collect().await?;
+        // Locked because the dry runs of all ranges add to it.
+        let found = Mutex::new(DeletionCounts::default());
+        let at_once = ranges_at_once(&ranges)?;
+        let surveys: Vec<_> = ranges
+            .into_iter()
+            .map(|range_sources| self.count_in_range(range_sources, &found))
+            .collect();
+        let ranges: Vec<_> = stream::iter(surveys).buffered(at_once).try_collect().await?;
         let mut found = found.into_inner();
         Ok(Survey {
             keys: found.keys - if options.include_uncertain { 0 } else { found.uncertain_keys },
             uncertain_keys: found.uncertain_keys,
             deletions: found.take_largest(),
-            parts: parts.into_iter().flatten().collect(),
+            ranges: ranges.into_iter().flatten().collect(),
             ..survey
         })
     }
 
-    /// Counts the deleted keys of `part`. Returns it, unless it has no such key.
-    async fn survey_part(
+    /// Counts the deleted keys of `range_sources`. Returns it, unless it has no such key.
+    async fn count_in_range(
         &self,
-        mut part: RangeSources,
-        found: &Mutex<Tally>,
+        mut range_sources: RangeSources,
+        found: &Mutex<DeletionCounts>,
     ) -> Result<Option<RangeSources>> {
-        let mut finder = Finder::open(&self.client, &self.template(), &part.sources).await?;
+        let mut finder =
+            DeletionFinder::open(&self.client, &self.template(), &range_sources.sources).await?;
         let mut first = None;
         while let Some(deleted) = finder.next().await? {
             first = Some(deleted.revision.min(first.unwrap_or(u64::MAX)));
-            found.lock().add(part.range, &deleted);
+            found.lock().add(range_sources.range, &deleted);
         }
         drop(finder);
         // The oldest revisions may be compacted soon, so the second pass skips those it does not
         // need.
-        if let ([only], Some(first)) = (part.sources.as_mut_slice(), first) {
+        if let ([only], Some(first)) = (range_sources.sources.as_mut_slice(), first) {
             only.since = first - 1;
         }
-        Ok(first.map(|_| part))
+        Ok(first.map(|_| range_sources))
     }
 
     fn is_within_setting(&self, selection: &Selection) -> bool {
@@ -193,10 +196,14 @@ impl Undelete<'_> {
     }
 }
 
-/// Returns the number of parts that can be read at the same time.
-pub(super) fn ranges_at_once(parts: &[RangeSources]) -> Result<usize> {
+/// Returns the number of ranges that can be read at the same time.
+pub(super) fn ranges_at_once(ranges: &[RangeSources]) -> Result<usize> {
     let frame_bytes = |run: &StoredRun| run.span.versions.bytes.min(FRAME_BYTES as u64);
-    let bytes: u64 = parts.iter().map(|part| runs(part).map(frame_bytes).sum()).max().unwrap_or(0);
+    let bytes: u64 = ranges
+        .iter()
+        .map(|range_sources| runs(range_sources).map(frame_bytes).sum())
+        .max()
+        .unwrap_or(0);
     match FRAMES_BYTES_MAX / bytes.max(1) {
         0 => Err(Error::Invalid(format!(
             "reading the backups of this period takes {} MiB of memory, which exceeds the limit of \
@@ -208,39 +215,41 @@ pub(super) fn ranges_at_once(parts: &[RangeSources]) -> Result<usize> {
     }
 }
 
-fn runs(part: &RangeSources) -> impl Iterator<Item = &StoredRun> {
-    part.sources.iter().filter_map(|source| match &source.origin {
+fn runs(range_sources: &RangeSources) -> impl Iterator<Item = &StoredRun> {
+    range_sources.sources.iter().filter_map(|source| match &source.origin {
         Origin::Backup(run) => Some(run),
         Origin::History | Origin::Empty => None,
     })
 }
 
-fn gaps(part: &RangeSources) -> impl Iterator<Item = Gap> {
-    part.sources.iter().filter_map(|source @ Source { origin, join, since, .. }| {
-        let Join::Gap(after) = *join else { return None };
-        let matters =
-            source.gap_verdict() != Verdict::Unselected && !matches!(origin, Origin::Empty);
-        matters.then(|| Gap {
-            range: part.range,
-            after,
-            upto: *since,
-            time: source.gap_time(after),
-        })
-    })
+fn gaps(range_sources: &RangeSources) -> impl Iterator<Item = Gap> {
+    range_sources.sources.iter().filter_map(
+        |source @ Source { origin, continuity, since, .. }| {
+            let Continuity::Gap(after) = *continuity else { return None };
+            let matters = source.gap_match() != SelectionMatch::Unselected
+                && !matches!(origin, Origin::Empty);
+            matters.then(|| Gap {
+                range: range_sources.range,
+                after,
+                upto: *since,
+                time: source.gap_time(after),
+            })
+        },
+    )
 }
 
-/// The deletions that a survey has found so far.
+/// The deletions that a dry run has found so far.
 #[derive(Debug, Default)]
-struct Tally {
+struct DeletionCounts {
     keys: u64,
     uncertain_keys: u64,
     deletions: BTreeMap<(RangeId, u64), Deletion>,
 }
 
-impl Tally {
-    fn add(&mut self, range: RangeId, deleted: &Deleted) {
-        let Deleted { revision, time, verdict, .. } = *deleted;
-        let is_uncertain = verdict == Verdict::Uncertain;
+impl DeletionCounts {
+    fn add(&mut self, range: RangeId, deleted: &DeletedKey) {
+        let DeletedKey { revision, time, selection_match, .. } = *deleted;
+        let is_uncertain = selection_match == SelectionMatch::Uncertain;
         self.keys += 1;
         self.uncertain_keys += u64::from(is_uncertain);
         // A copy, which does not keep the page in memory.
@@ -269,12 +278,12 @@ mod tests {
 
     #[test]
     fn survey_keeps_a_large_deletion_among_any_number_of_small_ones() {
-        let mut found = Tally::default();
-        let deleted = |revision| Deleted {
-            last: Value { version: <_>::default(), ahead_ms: None },
+        let mut found = DeletionCounts::default();
+        let deleted = |revision| DeletedKey {
+            last: Value { version: <_>::default(), clock_offset_ms: None },
             revision,
             time: TimeBounds::default(),
-            verdict: Verdict::Selected,
+            selection_match: SelectionMatch::Selected,
         };
         for small in 0..3 * DELETIONS_MAX as u64 {
             found.add(RangeId(1), &deleted(10 + small));

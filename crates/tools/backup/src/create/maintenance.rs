@@ -35,7 +35,7 @@ impl Runner<'_> {
                     let _ = timeout(PRUNE_EVERY, self.new_chain.notified()).await;
                 }
                 Err(error) => {
-                    sleep(self.job.failed("verify and prune", error, &mut failures)).await
+                    sleep(self.job.report_failure("verify and prune", error, &mut failures)).await
                 }
             }
         }
@@ -92,7 +92,7 @@ impl Runner<'_> {
     async fn report(&self, catalog: &Catalog) {
         // An empty store may just be unmounted, so it is no evidence about the backups.
         if !catalog.backups().is_empty() {
-            self.job.report(condition::findings(catalog, &self.job.schedule)).await;
+            self.job.report(condition::store_report(catalog, &self.job.schedule)).await;
         }
     }
 

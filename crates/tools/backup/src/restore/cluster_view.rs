@@ -12,47 +12,46 @@
 //!    keyspace remembers its name from before its first swap, in `original_name`.
 //! 4. The restore stores a *completion mark* as the cursor of keyspace 5.
 //!
-//! So the temporary name belongs to keyspace 8 before the swap ([`Temporary::Pending`]), and to
-//! keyspace 5 afterwards ([`Temporary::Retired`]). Keyspace 5 holds data that may exist nowhere
-//! else, so it must never be mistaken for the one that is being filled.
+//! So the temporary name belongs to keyspace 8 before the swap ([`TemporaryKeyspace::Pending`]),
+//! and to keyspace 5 afterwards ([`TemporaryKeyspace::SwappedOut`]). Keyspace 5 holds data that may
+//! exist nowhere else, so it must never be mistaken for the one that is being filled.
 //!
-//! A `Target` is one range of a keyspace, and `probe` reads its state without changing it.
-//! `restorer` returns the restore that has put a keyspace into service.
+//! A `TargetRange` is one range of a keyspace, and `probe` reads its state without changing it.
 
 use holdfast_client::Backups;
 use holdfast_client::Error::{PermissionDenied, Unauthenticated};
 use holdfast_wire::v1::{Keyspace, KeyspaceKind, MapResponse};
 
 use super::cursor::{Cursor, RestoreId, Stage};
-use super::target::{Ranges, Target, conflict, revision};
+use super::target::{RangeClient, TargetRange, conflict, revision};
 use crate::{Error, Result};
 
 /// The cluster map, and a client for requests to its ranges.
-pub(super) struct Survey<'a> {
-    pub ranges: &'a dyn Ranges,
+pub(super) struct ClusterView<'a> {
+    pub ranges: &'a dyn RangeClient,
     pub map: MapResponse,
 }
 
 /// The keyspace that has a temporary name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Temporary {
+pub(super) enum TemporaryKeyspace {
     Absent,
     /// The restore has created it, and it has this ID.
     Pending(u64),
     /// It is the keyspace that was in service before the swap.
-    Retired {
+    SwappedOut {
         /// Whether the restore has reported its success.
         is_complete: bool,
     },
 }
 
-impl Survey<'_> {
+impl ClusterView<'_> {
     pub fn keyspace(&self, name: &str) -> Option<&Keyspace> {
         self.map.keyspaces.iter().find(|keyspace| keyspace.name == name)
     }
 
-    pub fn first_range(&self, keyspace: &Keyspace) -> Result<Target> {
-        let first = Target::all(&self.map, keyspace.id).first().copied();
+    pub fn first_range(&self, keyspace: &Keyspace) -> Result<TargetRange> {
+        let first = TargetRange::all(&self.map, keyspace.id).first().copied();
         first.ok_or_else(|| conflict(format!("keyspace {:?} has no ranges", keyspace.name)))
     }
 
@@ -75,15 +74,17 @@ impl Survey<'_> {
             let Some(restore) = restore.filter(|restore| restore.command == command) else {
                 continue;
             };
-            let is_own = |holder: &&Keyspace| restorer(holder) == Some(restore);
+            let is_own = |holder: &&Keyspace| restored_by(holder) == Some(restore);
             let mut restored = self.map.keyspaces.iter().filter(is_own);
             let is_in_service = restored.any(|holder| holder.original_name == keyspace.name);
             let is_unfinished = match self.temporary(restore, &keyspace.name).await? {
                 // A slow process may have created it again after another one had finished.
-                Temporary::Pending(_) => !is_in_service,
-                Temporary::Absent | Temporary::Retired { is_complete: true } => false,
+                TemporaryKeyspace::Pending(_) => !is_in_service,
+                TemporaryKeyspace::Absent | TemporaryKeyspace::SwappedOut { is_complete: true } => {
+                    false
+                }
                 // The operator may have swapped the two back, or dropped or replaced the new one.
-                Temporary::Retired { is_complete: false } => is_in_service,
+                TemporaryKeyspace::SwappedOut { is_complete: false } => is_in_service,
             };
             if is_unfinished && latest.is_none_or(|latest| latest.base < restore.base) {
                 latest = Some(restore);
@@ -93,10 +94,10 @@ impl Survey<'_> {
     }
 
     /// Classifies the keyspace that has the temporary name `name`.
-    pub async fn temporary(&self, restore: RestoreId, name: &str) -> Result<Temporary> {
-        let Some(keyspace) = self.keyspace(name) else { return Ok(Temporary::Absent) };
+    pub async fn temporary(&self, restore: RestoreId, name: &str) -> Result<TemporaryKeyspace> {
+        let Some(keyspace) = self.keyspace(name) else { return Ok(TemporaryKeyspace::Absent) };
         // A keyspace that was in service can have ranges that were never written.
-        for range in Target::all(&self.map, keyspace.id) {
+        for range in TargetRange::all(&self.map, keyspace.id) {
             let state = range.probe(self.ranges).await?;
             // Whether the range looks like one that this restore fills.
             let is_own = if state.cursor.is_empty() {
@@ -107,13 +108,13 @@ impl Survey<'_> {
             };
             if !is_own || keyspace.id <= restore.base {
                 let is_complete = state.cursor == restore.completion_mark();
-                return Ok(Temporary::Retired { is_complete });
+                return Ok(TemporaryKeyspace::SwappedOut { is_complete });
             }
             if !state.cursor.is_empty() {
                 break;
             }
         }
-        Ok(Temporary::Pending(keyspace.id))
+        Ok(TemporaryKeyspace::Pending(keyspace.id))
     }
 
     /// Returns whether a restore has created the keyspace `name`, and has not verified all of it.
@@ -136,7 +137,7 @@ impl Survey<'_> {
 
     /// Returns whether a keyspace has no keys, leases or users.
     pub async fn is_empty(&self, keyspace: &Keyspace) -> Result<bool> {
-        for range in Target::all(&self.map, keyspace.id) {
+        for range in TargetRange::all(&self.map, keyspace.id) {
             match range.is_empty(self.ranges).await {
                 Ok(true) => {}
                 Err(error) if !has_own_users(keyspace, &error) => return Err(error),
@@ -148,7 +149,7 @@ impl Survey<'_> {
 
     /// Returns whether every range of a keyspace is verified, or was resumed after that.
     pub async fn is_verified(&self, restore: RestoreId, keyspace_id: u64) -> Result<bool> {
-        let ranges = Target::all(&self.map, keyspace_id);
+        let ranges = TargetRange::all(&self.map, keyspace_id);
         for range in &ranges {
             let state = range.probe(self.ranges).await?;
             let cursor = Cursor::decode(state.cursor).filter(|cursor| cursor.restore == restore);
@@ -166,11 +167,11 @@ impl Survey<'_> {
 /// # Errors
 /// A request to the cluster failed.
 pub async fn is_partial(backups: &Backups, name: &str) -> Result<bool> {
-    Survey { ranges: backups, map: backups.current_map().await? }.is_partial(name).await
+    ClusterView { ranges: backups, map: backups.current_map().await? }.is_partial(name).await
 }
 
 /// Returns the restore that has put `keyspace` into service under the name that it has now.
-pub(super) fn restorer(keyspace: &Keyspace) -> Option<RestoreId> {
+pub(super) fn restored_by(keyspace: &Keyspace) -> Option<RestoreId> {
     RestoreId::of_name(&keyspace.original_name).filter(|restore| {
         !keyspace.suspended && restore.temporary_name(&keyspace.name) == keyspace.original_name
     })
@@ -197,7 +198,7 @@ mod tests {
     /// The revisions and cursors of the two suspended ranges under the temporary name.
     struct States([(u64, Bytes); 2]);
 
-    impl Ranges for States {
+    impl RangeClient for States {
         fn import(&self, request: ImportRequest) -> BoxFuture<'_, Result<FillResponse>> {
             let (revision, cursor) = self.0[request.range_id as usize].clone();
             let header = Some(Header { revision, ..<_>::default() });
@@ -217,7 +218,7 @@ mod tests {
         }
 
         /// Returns a cluster in which keyspace 9 is called `shop`, and `id` has the temporary name.
-        fn survey(&self, id: u64) -> Survey<'_> {
+        fn fetch_view(&self, id: u64) -> ClusterView<'_> {
             let keyspaces = [(9, "shop".into()), (id, RESTORE.temporary_name("shop"))];
             let mut keyspaces = keyspaces.map(|(id, name)| Keyspace { id, name, ..<_>::default() });
             if id <= RESTORE.base {
@@ -226,7 +227,7 @@ mod tests {
             }
             let range = |at| Range { id: at, keyspace_id: id, start: at << 63, ..<_>::default() };
             let (keyspaces, ranges) = (keyspaces.into(), [0, 1].map(range).into());
-            Survey { ranges: self, map: MapResponse { keyspaces, ranges, ..<_>::default() } }
+            ClusterView { ranges: self, map: MapResponse { keyspaces, ranges, ..<_>::default() } }
         }
     }
 
@@ -241,45 +242,46 @@ mod tests {
             // A recovery has raised the revisions.
             (States::at([70, 70]), true),
         ] {
-            assert_eq!(states.survey(3).is_partial(&name).await, Ok(false));
-            assert_eq!(states.survey(4).is_partial(&name).await, Ok(is_partial));
-            assert_eq!(states.survey(4).is_partial("shop").await, Ok(false));
+            assert_eq!(states.fetch_view(3).is_partial(&name).await, Ok(false));
+            assert_eq!(states.fetch_view(4).is_partial(&name).await, Ok(is_partial));
+            assert_eq!(states.fetch_view(4).is_partial("shop").await, Ok(false));
         }
     }
 
     #[tokio::test]
     async fn restore_that_was_undone_is_not_completed_by_a_later_one() {
         let states = States::at([70, 70]);
-        assert_eq!(states.survey(3).unfinished(RESTORE.command).await, Ok(Some(RESTORE)));
-        assert_eq!(states.survey(4).unfinished(RESTORE.command).await, Ok(None));
+        assert_eq!(states.fetch_view(3).unfinished(RESTORE.command).await, Ok(Some(RESTORE)));
+        assert_eq!(states.fetch_view(4).unfinished(RESTORE.command).await, Ok(None));
     }
 
     #[tokio::test]
     async fn keyspace_of_another_restore_does_not_complete_an_interrupted_one() {
         let states = States::at([70, 70]);
-        let mut survey = states.survey(3);
+        let mut view = states.fetch_view(3);
         let other = RestoreId { cut: RESTORE.cut + 1, ..RESTORE };
-        survey.map.keyspaces[0].original_name = other.temporary_name("shop");
-        assert_eq!(survey.unfinished(RESTORE.command).await, Ok(None));
+        view.map.keyspaces[0].original_name = other.temporary_name("shop");
+        assert_eq!(view.unfinished(RESTORE.command).await, Ok(None));
     }
 
     #[tokio::test]
     async fn keyspace_that_was_created_after_the_swap_does_not_continue_the_restore() {
         let states = States::at([1, 1]);
-        let mut survey = states.survey(10);
-        assert_eq!(survey.unfinished(RESTORE.command).await, Ok(Some(RESTORE)));
-        survey.map.keyspaces[0].original_name = RESTORE.temporary_name("shop");
-        assert_eq!(survey.unfinished(RESTORE.command).await, Ok(None));
+        let mut view = states.fetch_view(10);
+        assert_eq!(view.unfinished(RESTORE.command).await, Ok(Some(RESTORE)));
+        view.map.keyspaces[0].original_name = RESTORE.temporary_name("shop");
+        assert_eq!(view.unfinished(RESTORE.command).await, Ok(None));
     }
 
     #[tokio::test]
     async fn replaced_keyspace_with_an_unused_first_range_is_not_taken_for_the_new_one() {
         let name = RESTORE.temporary_name("shop");
-        for (revisions, expected) in
-            [([1, 1], Temporary::Pending(4)), ([1, 70], Temporary::Retired { is_complete: false })]
-        {
+        for (revisions, expected) in [
+            ([1, 1], TemporaryKeyspace::Pending(4)),
+            ([1, 70], TemporaryKeyspace::SwappedOut { is_complete: false }),
+        ] {
             let states = States::at(revisions);
-            assert_eq!(states.survey(4).temporary(RESTORE, &name).await, Ok(expected));
+            assert_eq!(states.fetch_view(4).temporary(RESTORE, &name).await, Ok(expected));
         }
     }
 }

@@ -11,14 +11,14 @@ const FORMS: &str = "write a time with its zone, such as 2026-05-04T12:30:00Z or
 
 /// A point in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum When {
+pub enum TimeSpec {
     /// Milliseconds since the Unix epoch.
     At(u64),
     /// A duration before now.
     Ago(Duration),
 }
 
-impl When {
+impl TimeSpec {
     /// Returns the milliseconds since the Unix epoch, if the wall time is `now`.
     pub fn wall_ms(self, now: Duration) -> u64 {
         match self {
@@ -28,7 +28,7 @@ impl When {
     }
 }
 
-impl FromStr for When {
+impl FromStr for TimeSpec {
     type Err = String;
 
     /// Parses RFC 3339, also with spaces, without seconds or with `UTC` as the zone, or an age like
@@ -64,11 +64,11 @@ impl FromStr for When {
 }
 
 /// Parses seconds since the Unix epoch, with an optional fraction.
-fn unix_time(text: &str) -> Option<When> {
+fn unix_time(text: &str) -> Option<TimeSpec> {
     let (seconds, fraction) = text.split_once('.').unwrap_or((text, "0"));
     fraction.bytes().all(|digit| digit.is_ascii_digit()).then_some(())?;
     seconds.parse::<u64>().ok()?;
-    format!("{seconds}{fraction:0<3.3}").parse().ok().map(When::At)
+    format!("{seconds}{fraction:0<3.3}").parse().ok().map(TimeSpec::At)
 }
 
 /// Rewrites `20260504t123000z` as RFC 3339.
@@ -107,12 +107,12 @@ fn in_words(text: &str) -> Option<String> {
     Some(format!("{year}-{month:02}-{day:0>2} {hour:02}:{minutes} {}", words.join(" ")))
 }
 
-fn age(text: &str) -> Result<When, String> {
+fn age(text: &str) -> Result<TimeSpec, String> {
     let age = text.strip_suffix("ago").or_else(|| text.strip_prefix('-')).unwrap_or(text).trim();
     // A bare number could be seconds, a year, a revision or a Unix time.
     let has_unit = age.ends_with(|last: char| last.is_ascii_alphabetic());
     let age = parse_duration(age).ok().filter(|_| has_unit);
-    age.map(When::Ago).ok_or_else(|| format!("{text:?} is not a time; {FORMS}"))
+    age.map(TimeSpec::Ago).ok_or_else(|| format!("{text:?} is not a time; {FORMS}"))
 }
 
 /// The unparsed remainder of a lowercase text.
@@ -212,14 +212,14 @@ mod tests {
             ("Mon, 04 May 2026 14:30:00 +0200", 0),
             ("Mon 2026-05-04 12:30:00 UTC", 0),
         ] {
-            assert_eq!(text.parse(), Ok(When::At(NOON_MS + after_ms)), "{text}");
+            assert_eq!(text.parse(), Ok(TimeSpec::At(NOON_MS + after_ms)), "{text}");
         }
     }
 
     #[test]
     fn ages_count_back_from_now() {
         for text in ["90m", "1h30m", "-90m", "90m ago", "1 hour 30 minutes ago"] {
-            let when: When = text.parse().unwrap();
+            let when: TimeSpec = text.parse().unwrap();
             assert_eq!(when.wall_ms(Duration::from_millis(NOON_MS)), NOON_MS - 5_400_000);
         }
     }
@@ -248,7 +248,7 @@ mod tests {
             ("202é-05-04", "is not a time"),
             ("", "is not a time"),
         ] {
-            let error = text.parse::<When>().unwrap_err();
+            let error = text.parse::<TimeSpec>().unwrap_err();
             assert!(error.contains(reason), "{text}: {error}");
         }
     }
