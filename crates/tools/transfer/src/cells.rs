@@ -1,8 +1,9 @@
 //! Rows of cells that may be in double quotes, as in CSV and in the TSV of spreadsheets.
 //!
 //! `csv-core` splits the cells and removes the quotes. It accepts every input, so `"a" b` would
-//! become `a b`, and a quote that is never closed would swallow the following rows. [`Row`] adds
-//! the check: a cell that begins with a quote must end with one, and have only pairs in between.
+//! become `a b`, and a quote that is never closed would swallow the following rows. [`RowParser`]
+//! adds the check: a cell that begins with a quote must end with one, and have only pairs in
+//! between.
 
 use csv_core::{ReadFieldResult, Reader, ReaderBuilder, Terminator};
 use memchr::{memchr_iter, memchr2};
@@ -16,7 +17,7 @@ const STEP_BYTES: usize = 256;
 
 /// An incremental parser of one row, which may span several lines.
 #[derive(Debug)]
-pub struct Row {
+pub struct RowParser {
     parser: Box<Reader>,
     delimiter: u8,
     /// The byte that ends a row for the parser. No line contains it.
@@ -54,7 +55,7 @@ struct Cell {
     quotes_kept: usize,
 }
 
-impl Row {
+impl RowParser {
     /// Creates a parser for lines with these `ends`. Without `has_quotes`, quotes are data.
     pub fn new(delimiter: u8, ends: LineEnding, has_quotes: bool) -> Self {
         let terminator = ends.byte();
@@ -75,7 +76,7 @@ impl Row {
         }
     }
 
-    /// Reads the first line of another row; see [`Row::extend`].
+    /// Reads the first line of another row; see [`RowParser::extend`].
     pub fn begin(&mut self, line: &[u8], ending: &[u8]) {
         self.forget_text();
         self.state = State::default();
@@ -207,7 +208,7 @@ mod tests {
 
     #[test]
     fn every_short_row_is_accepted_exactly_if_it_is_well_formed() {
-        let mut row = Row::new(b',', LineEnding::Lf, true);
+        let mut row = RowParser::new(b',', LineEnding::Lf, true);
         for length in 0..=8 {
             for number in 0..3_usize.pow(length) {
                 let byte = |place| b"a,\""[number / 3_usize.pow(place) % 3];
@@ -221,7 +222,7 @@ mod tests {
 
     #[test]
     fn a_cell_keeps_its_line_endings_and_marks_whatever_its_length() {
-        let mut row = Row::new(b';', LineEnding::Any, true);
+        let mut row = RowParser::new(b';', LineEnding::Any, true);
         for length in STEP_BYTES - 3..STEP_BYTES + 3 {
             let long = "x".repeat(length);
             row.begin(format!("\u{feff}a;\"{long}\"\"").as_bytes(), b"\r\n");

@@ -1,16 +1,17 @@
 //! Detects the layout of a CSV file from its first rows: the delimiter, the header, and the columns
 //! with keys and values.
 //!
-//! A [`Sample`] holds the first rows and produces a [`Plan`] for reading the file. If the rows are
-//! ambiguous, detection either fails with a message that suggests a flag, or guesses and warns. A
-//! *title* is a row with text in at most one cell, such as a caption above the column names.
+//! A [`CsvSample`] holds the first rows and produces a [`CsvLayout`] for reading the file. If the
+//! rows are ambiguous, detection either fails with a message that suggests a flag, or guesses and
+//! warns. A *title* is a row with text in at most one cell, such as a caption above the column
+//! names.
 
 use std::cmp::Ordering;
 
-use crate::cells::Row;
+use crate::cells::RowParser;
 use crate::format::{column_names, shown};
 use crate::source::FormatOptions;
-use crate::split::{Line, LineEnding, Splitter};
+use crate::split::{Line, LineEnding, LineSplitter};
 
 /// Number of rows that are examined.
 pub const ROWS_MAX: usize = 100;
@@ -21,7 +22,7 @@ const DELIMITERS: [u8; 2] = [b',', b';'];
 
 /// The detected layout of a CSV file.
 #[derive(Debug, Default)]
-pub struct Plan {
+pub struct CsvLayout {
     pub delimiter: u8,
     pub has_quotes: bool,
     /// Whether each delimiter is followed by spaces that are not data.
@@ -40,7 +41,7 @@ pub struct Plan {
 }
 
 /// One of the first rows.
-struct Sampled {
+struct SampledRow {
     /// Number of its last line.
     line: u64,
     cells: Vec<Vec<u8>>,
@@ -50,7 +51,7 @@ struct Sampled {
     is_clean: bool,
 }
 
-impl Sampled {
+impl SampledRow {
     /// Returns the indexes of the cells that could name the key column and the value column.
     fn names(&self) -> Option<[Vec<usize>; 2]> {
         column_names(self.cells.iter().map(Vec::as_slice))
@@ -71,15 +72,15 @@ impl Sampled {
 }
 
 /// The first non-blank rows of a file, split at one candidate delimiter.
-pub struct Sample {
+pub struct CsvSample {
     pub delimiter: u8,
-    rows: Vec<Sampled>,
+    rows: Vec<SampledRow>,
     /// Whether the first line declares the delimiter, as `sep=;` does for Excel.
     is_declared: bool,
     options: FormatOptions,
 }
 
-impl Sample {
+impl CsvSample {
     /// Splits whole lines at the delimiter that fits them best.
     ///
     /// # Errors
@@ -102,7 +103,7 @@ impl Sample {
     }
 
     /// Whether the text identifies itself as CSV, with column names or by declaring its delimiter.
-    pub fn is_announced(&self) -> bool {
+    pub fn is_explicit_csv(&self) -> bool {
         self.is_declared || self.names_at().is_some()
     }
 
@@ -126,34 +127,34 @@ impl Sample {
     ///
     /// # Errors
     /// It is not clear where the records begin, or which columns hold them.
-    pub fn plan(&self) -> Result<Plan, String> {
-        let mut plan = Plan {
+    pub fn layout(&self) -> Result<CsvLayout, String> {
+        let mut layout = CsvLayout {
             delimiter: self.delimiter,
             has_quotes: self.options.is_quoted != Some(false),
             header_end: u64::from(self.is_declared),
-            ..Plan::default()
+            ..CsvLayout::default()
         };
         let header = self.header()?;
         if let Some((above, names)) = header {
-            plan.take_header(above, names);
+            layout.take_header(above, names);
         } else {
-            plan.width = self.width().max(2);
-            plan.used = self.regular().map(Sampled::used).max().unwrap_or_default();
-            plan.warnings.extend(self.layout_warnings());
+            layout.width = self.width().max(2);
+            layout.used = self.regular().map(SampledRow::used).max().unwrap_or_default();
+            layout.warnings.extend(self.layout_warnings());
         }
-        plan.columns = self.columns(header.map(|(_, names)| names), &plan)?;
-        plan.used = plan.columns.iter().fold(plan.used, |used, index| used.max(index + 1));
+        layout.columns = self.columns(header.map(|(_, names)| names), &layout)?;
+        layout.used = layout.columns.iter().fold(layout.used, |used, index| used.max(index + 1));
         if self.options.columns.is_some() {
-            plan.used = plan.width;
+            layout.used = layout.width;
         } else {
-            plan.warn_about_ignored_columns();
+            layout.warn_about_ignored_columns();
         }
-        Ok(plan)
+        Ok(layout)
     }
 
     fn split(text: &[u8], delimiter: u8, options: FormatOptions) -> Self {
-        let mut lines = Splitter::new(text, LineEnding::Any, false);
-        let mut row = Row::new(delimiter, LineEnding::Any, options.is_quoted != Some(false));
+        let mut lines = LineSplitter::new(text, LineEnding::Any, false);
+        let mut row = RowParser::new(delimiter, LineEnding::Any, options.is_quoted != Some(false));
         let is_declared = declared(text).is_some() && lines.next().is_ok();
         let mut rows = Vec::new();
         while rows.len() < ROWS_MAX
@@ -168,7 +169,12 @@ impl Sample {
             if !is_blank(&row) {
                 let cells = row.cells().map(<[u8]>::to_vec).collect();
                 let width = row.delimiters() + 1;
-                rows.push(Sampled { line: lines.number, cells, width, is_clean: row.is_clean() });
+                rows.push(SampledRow {
+                    line: lines.number,
+                    cells,
+                    width,
+                    is_clean: row.is_clean(),
+                });
             }
         }
         Self { delimiter, rows, is_declared, options }
@@ -177,7 +183,7 @@ impl Sample {
     /// Returns how well the delimiter fits; more is better.
     fn score(&self) -> (bool, usize, usize) {
         let clean = self.regular().filter(|row| row.is_clean).count();
-        (self.is_announced(), clean, self.regular().count())
+        (self.is_explicit_csv(), clean, self.regular().count())
     }
 
     /// Returns the most frequent number of cells in rows with several; 0 if there is no such row.
@@ -187,7 +193,7 @@ impl Sample {
         widths().max_by_key(rank).unwrap_or_default()
     }
 
-    fn regular(&self) -> impl Iterator<Item = &Sampled> {
+    fn regular(&self) -> impl Iterator<Item = &SampledRow> {
         let width = self.width();
         self.rows.iter().filter(move |row| row.width == width)
     }
@@ -200,7 +206,7 @@ impl Sample {
     }
 
     /// Returns the rows above the column names, and the row of column names.
-    fn header(&self) -> Result<Option<(&[Sampled], &Sampled)>, String> {
+    fn header(&self) -> Result<Option<(&[SampledRow], &SampledRow)>, String> {
         let at = match self.options.has_header {
             Some(false) => None,
             Some(true) => self.names_at().or(self.rows.iter().position(|row| !row.is_title())),
@@ -242,28 +248,32 @@ impl Sample {
     }
 
     /// Returns the indexes of the key column and of the value column.
-    fn columns(&self, header: Option<&Sampled>, plan: &Plan) -> Result<[usize; 2], String> {
-        let named = header.and_then(Sampled::names);
+    fn columns(
+        &self,
+        header: Option<&SampledRow>,
+        layout: &CsvLayout,
+    ) -> Result<[usize; 2], String> {
+        let named = header.and_then(SampledRow::names);
         let named = named.as_ref().map(|[keys, values]| (keys.as_slice(), values.as_slice()));
         match (self.options.columns, named) {
-            (Some([key, value]), _) if key.max(value) >= plan.width && !self.rows.is_empty() => {
-                let (width, given) = (plan.width, key.max(value) + 1);
+            (Some([key, value]), _) if key.max(value) >= layout.width && !self.rows.is_empty() => {
+                let (width, given) = (layout.width, key.max(value) + 1);
                 Err(format!("has {width} columns, but --columns selects column {given}"))
             }
             (Some(columns), _) => Ok(columns),
             (None, Some(([key], [value]))) => Ok([*key, *value]),
-            (None, None) if plan.used <= 2 => Ok([0, 1]),
+            (None, None) if layout.used <= 2 => Ok([0, 1]),
             (None, _) => Err(format!(
                 "has {} columns, and it is not clear which of them hold the keys and the values; \
                  pass their numbers, as in --columns 1,2",
-                plan.used
+                layout.used
             )),
         }
     }
 }
 
-impl Plan {
-    fn take_header(&mut self, above: &[Sampled], names: &Sampled) {
+impl CsvLayout {
+    fn take_header(&mut self, above: &[SampledRow], names: &SampledRow) {
         self.header_end = names.line;
         self.names = names.cells.iter().map(|name| name.trim_ascii().to_vec()).collect();
         self.width = names.width;
@@ -290,7 +300,7 @@ impl Plan {
 }
 
 /// Whether a row is an empty line, or an empty row of a spreadsheet.
-pub fn is_blank(row: &Row) -> bool {
+pub fn is_blank(row: &RowParser) -> bool {
     let is_line = row.delimiters() == 0 && row.text().trim_ascii().is_empty();
     !row.is_open() && (is_line || row.text().len() == row.delimiters())
 }

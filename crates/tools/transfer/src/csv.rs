@@ -1,17 +1,17 @@
 //! Reads the records of a CSV file (RFC 4180), with any delimiter and any line endings.
 //!
-//! The [`Plan`] comes from format detection, and gives the delimiter, the header, and the columns
-//! with keys and values. A *rejected* row is reported and skipped. A *refused* row, or a [`Stop`],
-//! makes the whole file invalid.
+//! The [`CsvLayout`] comes from format detection, and gives the delimiter, the header, and the
+//! columns with keys and values. A rejected row is reported and skipped. [`Item::InvalidFile`] and
+//! a [`ReadError`] make the whole file invalid.
 
 use bytes::Bytes;
 
-use crate::cells::Row;
-use crate::columns::{Plan, is_blank};
+use crate::cells::RowParser;
+use crate::columns::{CsvLayout, is_blank};
 use crate::format::{Record, checked, column_names};
 use crate::quotes::unmatched;
-use crate::source::{Item, Records, Stop, TOO_LONG, truncation_warning};
-use crate::split::{LINE_BYTES_MAX, Line, LineEnding, Splitter};
+use crate::source::{Item, ReadError, RecordReader, TOO_LONG, truncation_warning};
+use crate::split::{LINE_BYTES_MAX, Line, LineEnding, LineSplitter};
 use crate::text::{BOM, Reader};
 
 /// Error message for a row that is not UTF-8. Its real encoding cannot be determined.
@@ -31,24 +31,24 @@ enum Warning {
 
 /// A CSV file that is being read.
 pub struct Csv {
-    lines: Splitter<Reader>,
-    row: Row,
-    plan: Plan,
+    lines: LineSplitter<Reader>,
+    row: RowParser,
+    layout: CsvLayout,
     /// Whether a record has been read.
     has_begun: bool,
     reported: Vec<Warning>,
 }
 
 impl Csv {
-    pub fn new(reader: Reader, plan: Plan) -> Self {
-        let mut row = Row::new(plan.delimiter, LineEnding::Any, plan.has_quotes);
-        row.skips_spaces = plan.skips_spaces;
-        let lines = Splitter::new(reader, LineEnding::Any, plan.has_quotes);
-        Self { lines, row, plan, has_begun: false, reported: Vec::new() }
+    pub fn new(reader: Reader, layout: CsvLayout) -> Self {
+        let mut row = RowParser::new(layout.delimiter, LineEnding::Any, layout.has_quotes);
+        row.skips_spaces = layout.skips_spaces;
+        let lines = LineSplitter::new(reader, LineEnding::Any, layout.has_quotes);
+        Self { lines, row, layout, has_begun: false, reported: Vec::new() }
     }
 
     /// Reads the row that begins with `line`.
-    fn read_row(&mut self, line: &[u8]) -> Result<(), Stop> {
+    fn read_row(&mut self, line: &[u8]) -> Result<(), ReadError> {
         let first = self.lines.number;
         // Concatenated files can have a byte order mark at the start of any line.
         self.row.begin(line.strip_prefix(BOM).unwrap_or(line), self.lines.ending);
@@ -58,18 +58,21 @@ impl Csv {
                     self.row.extend(&line, self.lines.ending);
                 }
                 Line::End => {
-                    return Err(Stop::Malformed(format!("is truncated or {}", unmatched(first))));
+                    return Err(ReadError::Malformed(format!(
+                        "is truncated or {}",
+                        unmatched(first)
+                    )));
                 }
-                _ => return Err(Stop::Malformed(unmatched(first))),
+                _ => return Err(ReadError::Malformed(unmatched(first))),
             }
         }
-        if self.row.is_malformed() { Err(Stop::Malformed(unmatched(first))) } else { Ok(()) }
+        if self.row.is_malformed() { Err(ReadError::Malformed(unmatched(first))) } else { Ok(()) }
     }
 
     /// Returns the record of the row last read.
     fn record(&self) -> Result<Record, String> {
         // `width` is the number of columns, and `used` that without the empty ones at the end.
-        let Plan { width, used, columns, delimiter, .. } = self.plan;
+        let CsvLayout { width, used, columns, delimiter, .. } = self.layout;
         let count = self.row.delimiters() + 1;
         let delimiter = char::from(delimiter);
         if count > width || self.row.cells().skip(used).any(|cell| !cell.trim_ascii().is_empty()) {
@@ -88,14 +91,14 @@ impl Csv {
     fn examine(&mut self, record: &Record) {
         let is_first = !std::mem::replace(&mut self.has_begun, true);
         let cells = [&record.key[..], &record.value[..]];
-        if is_first && !self.plan.names.is_empty() && column_names(cells.into_iter()).is_some() {
+        if is_first && !self.layout.names.is_empty() && column_names(cells.into_iter()).is_some() {
             self.warn_once(Warning::Names);
         }
         if cells.iter().any(|cell| cell.starts_with(b" ") || cell.ends_with(b" ")) {
             self.warn_once(Warning::Spaces);
         }
         if self.lines.ending.is_empty() {
-            self.plan.warnings.push(truncation_warning(self.lines.number, record));
+            self.layout.warnings.push(truncation_warning(self.lines.number, record));
         }
     }
 
@@ -111,19 +114,19 @@ impl Csv {
             }
             Warning::Spaces => "has spaces around its key or value, which are loaded as data",
         };
-        self.plan.warnings.push(format!("line {} {text}", self.lines.number));
+        self.layout.warnings.push(format!("line {} {text}", self.lines.number));
     }
 }
 
-impl Records for Csv {
-    fn next(&mut self, _: u64) -> Result<Item, Stop> {
+impl RecordReader for Csv {
+    fn next(&mut self, _: u64) -> Result<Item, ReadError> {
         match self.lines.next()? {
             Line::End => return Ok(Item::End),
-            _ if self.lines.number <= self.plan.header_end => return Ok(Item::Skipped),
+            _ if self.lines.number <= self.layout.header_end => return Ok(Item::Skipped),
             // Its quotes were not followed, so the next line may be the middle of a cell.
             Line::TooLong => {
                 let number = self.lines.number;
-                return Err(Stop::Malformed(format!(
+                return Err(ReadError::Malformed(format!(
                     "cannot be read at line {number}: {TOO_LONG}"
                 )));
             }
@@ -132,12 +135,13 @@ impl Records for Csv {
         if is_blank(&self.row) {
             return Ok(Item::Skipped);
         }
-        if self.row.cells().map(<[u8]>::trim_ascii).eq(self.plan.names.iter().map(Vec::as_slice)) {
+        if self.row.cells().map(<[u8]>::trim_ascii).eq(self.layout.names.iter().map(Vec::as_slice))
+        {
             self.warn_once(Warning::Repeated);
             return Ok(Item::Skipped);
         }
         if std::str::from_utf8(self.row.text()).is_err() {
-            return Ok(Item::Refused(ROW_NOT_UTF8.to_owned()));
+            return Ok(Item::InvalidFile(ROW_NOT_UTF8.to_owned()));
         }
         let record = self.record().inspect(|record| self.examine(record));
         Ok(record.map_or_else(Item::Rejected, Item::Record))
@@ -152,7 +156,7 @@ impl Records for Csv {
     }
 
     fn warnings(&mut self) -> &mut Vec<String> {
-        &mut self.plan.warnings
+        &mut self.layout.warnings
     }
 }
 

@@ -1,13 +1,12 @@
 //! Detects the format of a `load` input from its first lines: TSV or JSON Lines, CSV, or a JSON
 //! document.
 //!
-//! Lines are read until the format is *evident*, which means that more input would not change it.
-//! If the input ends or the sample is full before that, the format is *inferred* with heuristics.
-//! A [`Text`] is the decoded input, and its `head` is the part that has been read.
+//! Lines are read until the format is definite, so that more input would not change it. If the
+//! input ends or the sample is full before that, the format is guessed with heuristics. The `head`
+//! of a [`DecodedInput`] is the part that has been read.
 //!
 //! A *record* is a line with a key and a value. A *title* is a line above the column names of a
-//! table. `Sample` has the first rows as CSV, and `Plan` is the CSV layout detected from them. A
-//! text `is_whole` if its head is known to be all of it, and `is_over` if nothing more can be read.
+//! table. A text `is_whole` if its head is known to be all of it.
 //!
 //! Invariants:
 //! * A text whose lines are all TSV or JSON records is read as such, whatever else it could be.
@@ -17,22 +16,22 @@ use holdfast_model::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use serde::de::IgnoredAny;
 
 use crate::args::InputFormat;
-use crate::columns::{Plan, ROWS_MAX, Sample};
+use crate::columns::{CsvLayout, CsvSample, ROWS_MAX};
 use crate::document::RESPONSE_MEMBERS;
-use crate::foreign::{self, FORMATS, OBJECT};
 use crate::format::{begins_json, has_json_key, is_blank, is_non_utf8_json, parse};
 use crate::lines::check_quoting;
 use crate::source::FormatOptions;
 use crate::split::LineEnding;
 use crate::table::is_title;
-use crate::text::{HEAD_BYTES, Text};
+use crate::text::{DecodedInput, HEAD_BYTES};
+use crate::unsupported::{self, FORMATS, OBJECT};
 
 /// The detected format of a text.
 #[derive(Debug)]
-pub enum Layout {
+pub enum DetectedFormat {
     /// TSV and JSON Lines.
     Lines(LineEnding),
-    Csv(Plan),
+    Csv(CsvLayout),
     /// JSON documents.
     Document,
 }
@@ -41,14 +40,14 @@ pub enum Layout {
 ///
 /// # Errors
 /// The format is ambiguous or unsupported. The message tells the user what to do.
-pub fn detect(text: &mut Text, options: FormatOptions) -> Result<Layout, String> {
+pub fn detect(text: &mut DecodedInput, options: FormatOptions) -> Result<DetectedFormat, String> {
     let ends = ends(text, options);
     loop {
-        let head = Head::of(text, ends, options);
-        if text.is_over() || text.head.len() >= HEAD_BYTES || head.lines.len() >= ROWS_MAX {
-            return head.evident().unwrap_or_else(|| head.inferred());
+        let head = FirstLines::of(text, ends, options);
+        if text.is_exhausted() || text.head.len() >= HEAD_BYTES || head.lines.len() >= ROWS_MAX {
+            return head.definite_format().unwrap_or_else(|| head.guessed_format());
         }
-        if let Some(layout) = head.evident().filter(|layout| !head.may_be_titles(layout)) {
+        if let Some(layout) = head.definite_format().filter(|layout| !head.may_be_titles(layout)) {
             return layout;
         }
         text.read_line(HEAD_BYTES);
@@ -57,7 +56,7 @@ pub fn detect(text: &mut Text, options: FormatOptions) -> Result<Layout, String>
 
 /// Detects the line ending. In a text without LF, a CR can also be part of the value of a single
 /// record. In that case no further record follows the CR.
-fn ends(text: &mut Text, options: FormatOptions) -> LineEnding {
+fn ends(text: &mut DecodedInput, options: FormatOptions) -> LineEnding {
     let head = &text.head;
     if options.has_crlf == Some(false) || head.contains(&b'\n') || !head.contains(&b'\r') {
         return LineEnding::Lf;
@@ -79,8 +78,8 @@ fn ends(text: &mut Text, options: FormatOptions) -> LineEnding {
 }
 
 /// The first lines of a text.
-struct Head<'a> {
-    text: &'a Text,
+struct FirstLines<'a> {
+    text: &'a DecodedInput,
     ends: LineEnding,
     options: FormatOptions,
     /// The text up to the end of its last whole line; all of it if there is none.
@@ -97,8 +96,8 @@ struct Head<'a> {
     others: Vec<&'a [u8]>,
 }
 
-impl<'a> Head<'a> {
-    fn of(text: &'a Text, ends: LineEnding, options: FormatOptions) -> Self {
+impl<'a> FirstLines<'a> {
+    fn of(text: &'a DecodedInput, ends: LineEnding, options: FormatOptions) -> Self {
         // A little more than the first line may have been read, or much more.
         let is_end = |byte: &u8| *byte == ends.byte();
         let beyond = text.head.iter().skip(HEAD_BYTES).position(is_end).map(|at| HEAD_BYTES + at);
@@ -127,50 +126,53 @@ impl<'a> Head<'a> {
     }
 
     /// Returns the layout if more lines would not change it.
-    fn evident(&self) -> Option<Result<Layout, String>> {
-        let lines = Ok(Layout::Lines(self.ends));
+    fn definite_format(&self) -> Option<Result<DetectedFormat, String>> {
+        let lines = Ok(DetectedFormat::Lines(self.ends));
         // Whether all lines other than comments are records.
         let is_all = self.records > 0 && self.others.is_empty();
         match self.options.format {
             Some(InputFormat::Json | InputFormat::Consul | InputFormat::Etcd) => {
-                Some(Ok(Layout::Document))
+                Some(Ok(DetectedFormat::Document))
             }
             Some(InputFormat::Tsv | InputFormat::Jsonl) => {
                 // The last element of an array can be a line like any other.
                 (self.records > 0 && (is_all || !self.is_document())).then_some(lines)
             }
             Some(InputFormat::Csv) => {
-                let sample = Sample::of(self.whole, self.options).ok()?;
+                let sample = CsvSample::of(self.whole, self.options).ok()?;
                 let is_specified =
                     self.options.delimiter.is_some() && self.options.has_header == Some(false);
-                // A CSV file *announces* itself with column names, or with a line that declares the
+                // A file is explicitly CSV if it has column names, or a line that declares the
                 // delimiter.
-                let is_evident = sample.is_announced() || is_specified;
-                (is_evident && sample.has_columns()).then(|| sample.plan().map(Layout::Csv))
+                let is_evident = sample.is_explicit_csv() || is_specified;
+                (is_evident && sample.has_columns())
+                    .then(|| sample.layout().map(DetectedFormat::Csv))
             }
             None if is_all && self.options.has_header == Some(true) => Some(lines),
-            None if self.is_document() => Some(Ok(Layout::Document)),
+            None if self.is_document() => Some(Ok(DetectedFormat::Document)),
             None if is_all => Some(lines),
-            None => match Sample::of(self.whole, self.options) {
-                Ok(sample) if self.is_announced(&sample) => Some(sample.plan().map(Layout::Csv)),
+            None => match CsvSample::of(self.whole, self.options) {
+                Ok(sample) if self.is_explicit_csv(&sample) => {
+                    Some(sample.layout().map(DetectedFormat::Csv))
+                }
                 // Decide now, so that a title line does not delay the records of a slow pipe.
-                _ if self.records > 0 => self.inferred().ok().map(Ok),
+                _ if self.records > 0 => self.guessed_format().ok().map(Ok),
                 _ => None,
             },
         }
     }
 
     /// Whether all lines so far may be titles above column names, which `--header` would skip too.
-    fn may_be_titles(&self, layout: &Result<Layout, String>) -> bool {
-        matches!(layout, Ok(Layout::Lines(_)))
+    fn may_be_titles(&self, layout: &Result<DetectedFormat, String>) -> bool {
+        matches!(layout, Ok(DetectedFormat::Lines(_)))
             && self.options.has_header == Some(true)
             && self.all.iter().all(|line| is_title(line))
     }
 
     /// Returns the layout that the lines suggest.
-    fn inferred(&self) -> Result<Layout, String> {
+    fn guessed_format(&self) -> Result<DetectedFormat, String> {
         if self.options.format == Some(InputFormat::Csv) {
-            let sample = Sample::of(self.whole, self.options)?;
+            let sample = CsvSample::of(self.whole, self.options)?;
             if !sample.has_columns() && !self.lines.is_empty() {
                 let wanted = self.options.delimiter.map(|byte| format!("{:?}", char::from(byte)));
                 return Err(format!(
@@ -178,26 +180,26 @@ impl<'a> Head<'a> {
                     wanted.as_deref().unwrap_or("commas or semicolons")
                 ));
             }
-            return sample.plan().map(Layout::Csv);
+            return sample.layout().map(DetectedFormat::Csv);
         }
-        let Some(first) = self.lines.first() else { return Ok(Layout::Lines(self.ends)) };
+        let Some(first) = self.lines.first() else { return Ok(DetectedFormat::Lines(self.ends)) };
         if self.options.format.is_some() {
             return Err(self.other_format(first));
         }
         // The lines of a cell in quotes can look like anything.
         let is_quoted = self.options.is_quoted == Some(true) && self.records > 0;
         if is_quoted || (begins_json(first) && self.records > 0) {
-            return Ok(Layout::Lines(self.ends));
+            return Ok(DetectedFormat::Lines(self.ends));
         }
-        if let Some(why) = self.foreign(first) {
+        if let Some(why) = self.unsupported(first) {
             return Err(why);
         }
-        if let Some(layout) = self.unannounced_csv() {
+        if let Some(layout) = self.implicit_csv() {
             return layout;
         }
         match self.records {
             0 => Err(self.no_record(first)),
-            records if records >= self.others.len() => Ok(Layout::Lines(self.ends)),
+            records if records >= self.others.len() => Ok(DetectedFormat::Lines(self.ends)),
             records => Err(format!(
                 "has a record on only {records} of its first {} lines; convert it to {FORMATS}, or \
                  pass --format tsv to load these records and reject the other lines",
@@ -207,34 +209,36 @@ impl<'a> Head<'a> {
     }
 
     /// Whether the text has the column names of CSV, and they are not in a line or cell of TSV.
-    fn is_announced(&self, sample: &Sample) -> bool {
+    fn is_explicit_csv(&self, sample: &CsvSample) -> bool {
         let first = self.all.iter().find(|line| !is_blank(line));
         let is_tsv = first.is_some_and(|line| {
             let first = line.split(|byte| *byte == b'\r').next().unwrap_or_default();
             first.contains(&b'\t') || begins_json(first)
         });
-        sample.is_announced() && !is_tsv && !self.others.iter().take(1).any(|line| is_fence(line))
+        sample.is_explicit_csv()
+            && !is_tsv
+            && !self.others.iter().take(1).any(|line| is_fence(line))
     }
 
     /// Returns the layout of a text that is regular enough to be CSV without known column names.
-    fn unannounced_csv(&self) -> Option<Result<Layout, String>> {
+    fn implicit_csv(&self) -> Option<Result<DetectedFormat, String>> {
         let has_delimiter = |line: &&[u8]| line.contains(&b',') || line.contains(&b';');
         if self.records > 0 && !self.others.iter().any(has_delimiter) {
             return None;
         }
-        let sample = Sample::of(self.whole, self.options);
+        let sample = CsvSample::of(self.whole, self.options);
         if sample.as_ref().is_ok_and(|sample| !sample.is_regular()) {
             return None;
         }
         Some(match self.records {
-            0 => sample.and_then(|sample| sample.plan()).map(Layout::Csv),
+            0 => sample.and_then(|sample| sample.layout()).map(DetectedFormat::Csv),
             _ => Err("could be CSV or TSV; pass --format csv or --format tsv".to_owned()),
         })
     }
 
     /// Returns the reason to refuse a text that is recognizably not a list of records.
-    fn foreign(&self, first: &[u8]) -> Option<String> {
-        let binary = self.others.iter().filter(|line| foreign::is_binary(line)).count();
+    fn unsupported(&self, first: &[u8]) -> Option<String> {
+        let binary = self.others.iter().filter(|line| unsupported::is_binary(line)).count();
         let is_minority = self.records <= self.others.len();
         if 4 * binary >= self.lines.len() && (binary > 1 || is_minority) {
             return Some(format!("is binary data, not text; convert it to {FORMATS}"));
@@ -252,7 +256,7 @@ impl<'a> Head<'a> {
             return Some("begins with a Markdown code fence; delete the lines with ```".to_owned());
         }
         let lines = self.lines.iter().copied().filter(|line| !is_comment(line));
-        if let Some(name) = foreign::by_lines(&lines.collect::<Vec<_>>()) {
+        if let Some(name) = unsupported::by_lines(&lines.collect::<Vec<_>>()) {
             let (format, flag) = if self.records > 0 { ("TSV", "tsv") } else { ("CSV", "csv") };
             return Some(format!(
                 "looks like {name}, which `load` does not read; convert it to {FORMATS}; if it is \
@@ -272,11 +276,14 @@ impl<'a> Head<'a> {
         if let Err(why) = check_quoting(&self.all, self.options) {
             return why;
         }
-        let head = Head::of(self.text, self.ends, FormatOptions { format: None, ..self.options });
-        match head.evident().unwrap_or_else(|| head.inferred()) {
-            Ok(Layout::Document) => "is a JSON document; pass --format json instead".to_owned(),
-            Ok(Layout::Csv(_)) => "is CSV; pass --format csv instead".to_owned(),
-            Ok(Layout::Lines(_)) => self.no_record(first),
+        let head =
+            FirstLines::of(self.text, self.ends, FormatOptions { format: None, ..self.options });
+        match head.definite_format().unwrap_or_else(|| head.guessed_format()) {
+            Ok(DetectedFormat::Document) => {
+                "is a JSON document; pass --format json instead".to_owned()
+            }
+            Ok(DetectedFormat::Csv(_)) => "is CSV; pass --format csv instead".to_owned(),
+            Ok(DetectedFormat::Lines(_)) => self.no_record(first),
             Err(why) => format!("is not in the format of --format, so omit that; it {why}"),
         }
     }

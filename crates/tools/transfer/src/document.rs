@@ -6,7 +6,7 @@
 //! Base64: only Consul writes `flags`, and only etcd writes `mod_revision`.
 //!
 //! `Scanner` reads JSON text piece by piece. An `Item` is a record, the rejection of one, or the
-//! end of the file. A `Stop` is the reason why the rest of the file cannot be read.
+//! end of the file.
 
 use std::collections::VecDeque;
 
@@ -18,11 +18,11 @@ use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use crate::args::InputFormat;
-use crate::foreign::OBJECT;
 use crate::format::{Format, JSON_NOT_UTF8, Record, checked, json_reason, parse};
 use crate::scanner::Scanner;
-use crate::source::{FormatOptions, Item, Records, Stop, TOO_LONG};
+use crate::source::{FormatOptions, Item, ReadError, RecordReader, TOO_LONG};
 use crate::text::Reader;
+use crate::unsupported::OBJECT;
 
 /// The members of a response of etcd, with their quotes.
 pub const RESPONSE_MEMBERS: [&[u8]; 4] = [b"\"header\"", b"\"kvs\"", b"\"more\"", b"\"count\""];
@@ -102,7 +102,7 @@ impl Document {
     }
 
     /// Reads a record, or the punctuation or other member before one.
-    fn step(&mut self) -> Result<Option<Item>, Stop> {
+    fn step(&mut self) -> Result<Option<Item>, ReadError> {
         match self.section {
             Section::Outside => self.begin_document(),
             Section::Array | Section::Kvs => self.element(),
@@ -118,7 +118,7 @@ impl Document {
         }
     }
 
-    fn begin_document(&mut self) -> Result<Option<Item>, Stop> {
+    fn begin_document(&mut self) -> Result<Option<Item>, ReadError> {
         if self.scanner.peek()?.is_none() {
             self.conclude();
             return Ok(Some(Item::End));
@@ -141,7 +141,7 @@ impl Document {
         self.item(&text.ok_or_else(other_object)?, line).map(Some)
     }
 
-    fn element(&mut self) -> Result<Option<Item>, Stop> {
+    fn element(&mut self) -> Result<Option<Item>, ReadError> {
         if self.scanner.take(b']')? {
             self.section =
                 if self.section == Section::Kvs { Section::Response } else { Section::Outside };
@@ -161,7 +161,7 @@ impl Document {
     }
 
     /// Reads the name of a member, with its quotes.
-    fn name(&mut self) -> Result<Vec<u8>, Stop> {
+    fn name(&mut self) -> Result<Vec<u8>, ReadError> {
         match self.scanner.peek()? {
             Some(b'"') | None => self.scanner.value(Vec::new())?.ok_or_else(other_object),
             Some(b'}') => Err(invalid(self.scanner.line, "trailing comma")),
@@ -170,7 +170,7 @@ impl Document {
     }
 
     /// Reads the value of a response member. For `kvs`, it reads only the opening bracket.
-    fn member(&mut self, name: &[u8]) -> Result<(), Stop> {
+    fn member(&mut self, name: &[u8]) -> Result<(), ReadError> {
         self.expect(b':', "a colon")?;
         if name == b"\"kvs\"" && self.scanner.take(b'[')? {
             (self.section, self.is_first) = (Section::Kvs, true);
@@ -189,7 +189,7 @@ impl Document {
         Ok(())
     }
 
-    fn expect(&mut self, byte: u8, what: &str) -> Result<(), Stop> {
+    fn expect(&mut self, byte: u8, what: &str) -> Result<(), ReadError> {
         if self.scanner.take(byte)? {
             Ok(())
         } else {
@@ -198,9 +198,9 @@ impl Document {
     }
 
     /// Parses a value that begins in `line` and should be a record.
-    fn item(&mut self, text: &[u8], line: u64) -> Result<Item, Stop> {
+    fn item(&mut self, text: &[u8], line: u64) -> Result<Item, ReadError> {
         if std::str::from_utf8(text).is_err() {
-            return Ok(Item::Refused(JSON_NOT_UTF8.to_owned()));
+            return Ok(Item::InvalidFile(JSON_NOT_UTF8.to_owned()));
         }
         serde_json::from_slice::<IgnoredAny>(text).map_err(|error| syntax(line, &error))?;
         if !text.starts_with(b"{") {
@@ -268,11 +268,11 @@ impl Document {
     }
 }
 
-impl Records for Document {
-    fn next(&mut self, _: u64) -> Result<Item, Stop> {
+impl RecordReader for Document {
+    fn next(&mut self, _: u64) -> Result<Item, ReadError> {
         while self.buffered.is_empty() || self.has_value == Some(false) {
             if self.buffered.len() >= BUFFERED_MAX || self.buffered.back() == Some(&Item::End) {
-                return Err(Stop::Malformed(format!(
+                return Err(ReadError::Malformed(format!(
                     "has no value for any of its first {} keys, as after `etcdctl get \
                      --keys-only`; export the keys without that flag, or pass --empty-values to \
                      load them with empty values",
@@ -300,16 +300,16 @@ impl Records for Document {
     }
 }
 
-fn other_object() -> Stop {
-    Stop::Malformed(OBJECT.to_owned())
+fn other_object() -> ReadError {
+    ReadError::Malformed(OBJECT.to_owned())
 }
 
-fn invalid(line: u64, why: &str) -> Stop {
-    Stop::Malformed(format!("is not valid JSON at line {line}: {why}"))
+fn invalid(line: u64, why: &str) -> ReadError {
+    ReadError::Malformed(format!("is not valid JSON at line {line}: {why}"))
 }
 
 /// Converts a syntax error in a value that begins in `line` to an error with a file position.
-fn syntax(line: u64, error: &serde_json::Error) -> Stop {
+fn syntax(line: u64, error: &serde_json::Error) -> ReadError {
     // A line feed in a string is reported at the beginning of the next line.
     let lines = error.line().saturating_sub(1 + usize::from(error.column() == 0));
     invalid(line + lines as u64, &json_reason(error))

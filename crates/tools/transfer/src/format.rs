@@ -49,7 +49,7 @@ pub struct Record {
 
 /// A line of JSON as `dump` writes it.
 #[derive(Serialize, Default)]
-struct Written<'a> {
+struct JsonOutput<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -331,10 +331,10 @@ fn is_plain(record: &Record) -> bool {
 }
 
 fn write_json(record: &Record, out: &mut Vec<u8>) -> serde_json::Result<()> {
-    let mut line = Written {
+    let mut line = JsonOutput {
         expires_at_ms: record.expires_at_ms,
         lease: record.lease.as_deref(),
-        ..Written::default()
+        ..JsonOutput::default()
     };
     match short_text(&record.key) {
         Some(text) => line.key = Some(text),

@@ -1,6 +1,6 @@
 //! The bulk import and export commands, `holdfast load` and `holdfast dump`.
 //!
-//! In a load, `source` reads records from a file, `lanes` groups them into batches by range
+//! In a load, `source` reads records from a file, `queues` groups them into batches by range
 //! (shard), `send` writes each batch, and `progress` records how far the load has come.
 //!
 //! Owns: the formats of files, the order of writes, the progress of a load.
@@ -16,12 +16,11 @@ mod csv;
 mod detect;
 mod document;
 mod dump;
-mod foreign;
 mod format;
-mod lanes;
 mod lines;
 mod load;
 mod progress;
+mod queues;
 mod quotes;
 mod scanner;
 mod send;
@@ -31,6 +30,7 @@ mod table;
 #[cfg(test)]
 mod testing;
 mod text;
+mod unsupported;
 mod utf16;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

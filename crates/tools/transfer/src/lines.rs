@@ -3,8 +3,8 @@
 //! Files saved by spreadsheets and editors may also have a header, CR LF line endings, quotes or
 //! byte order marks. This module handles them as the flags say, and warns about doubtful cases.
 //!
-//! The layout is detected from a `Text`'s `head`, its first bytes; `is_whole` means that the head
-//! is the entire file. A *dump* is the output of `holdfast dump`. The *flags* are those of
+//! The layout is detected from a `DecodedInput`'s `head`, its first bytes; `is_whole` means that
+//! the head is the entire file. A *dump* is the output of `holdfast dump`. The *flags* are those of
 //! `holdfast load`, in `FormatOptions`, where `None` means that a flag is absent.
 //!
 //! Invariants:
@@ -13,16 +13,16 @@
 
 use std::io;
 
-use crate::cells::Row;
+use crate::cells::RowParser;
 use crate::format::{
     Format, JSON_NOT_UTF8, Record, begins_json, is_blank, is_header, is_non_utf8_json, parse,
     without_cr,
 };
-use crate::quotes::{self, AMBIGUOUS_QUOTES, Finding, QuoteDetector};
-use crate::source::{FormatOptions, Item, Records, Stop, TOO_LONG, truncation_warning};
-use crate::split::{LINE_BYTES_MAX, Line, LineEnding, Splitter};
-use crate::table::{NAMES, Role, Table};
-use crate::text::{BOM, Reader, Text};
+use crate::quotes::{self, AMBIGUOUS_QUOTES, QuoteDetector, QuoteFinding};
+use crate::source::{FormatOptions, Item, ReadError, RecordReader, TOO_LONG, truncation_warning};
+use crate::split::{LINE_BYTES_MAX, Line, LineEnding, LineSplitter};
+use crate::table::{HeaderDetector, LineRole, NAMES};
+use crate::text::{BOM, DecodedInput, Reader};
 
 /// Message about the first line that is not UTF-8.
 const LINE_NOT_UTF8: &str = "is not UTF-8 and is loaded byte for byte; if the file uses another \
@@ -47,7 +47,7 @@ struct LineLayout {
 }
 
 impl LineLayout {
-    fn of(text: &Text, ends: LineEnding, options: FormatOptions) -> Result<Self, String> {
+    fn of(text: &DecodedInput, ends: LineEnding, options: FormatOptions) -> Result<Self, String> {
         let mut lines: Vec<&[u8]> = text.head.split(|b| *b == ends.byte()).collect();
         // The last piece has no line ending, and may be cut off within a character.
         let last = lines.pop().filter(|_| lines.is_empty());
@@ -55,12 +55,12 @@ impl LineLayout {
         lines.extend(last.filter(|_| text.is_whole));
         check_quoting(&lines, options)?;
         // Finds the titles and column names at the top of the file.
-        let mut table = Table::new(options.has_header, options.line_format());
+        let mut table = HeaderDetector::new(options.has_header, options.line_format());
         let mut header_end = 0;
         // Skipped if a quoted cell may span lines: line numbers then differ from row numbers.
         if options.is_quoted != Some(true) || !text.head.contains(&b'"') {
             for (number, line) in (1..).zip(&lines).filter(|(_, line)| !is_blank(line)) {
-                if table.take(number, line, None) == Role::Header {
+                if table.take(number, line, None) == LineRole::Header {
                     header_end = number;
                 }
             }
@@ -93,9 +93,9 @@ impl LineLayout {
 pub fn check_quoting(lines: &[&[u8]], options: FormatOptions) -> Result<(), String> {
     let Some(mut quote_detector) = options.quote_detector() else { return Ok(()) };
     for (number, line) in (1..).zip(lines) {
-        // `Finding::Row`: the line is a valid record only without its quotes, or a quoted cell
-        // spans lines of which one is not a record by itself.
-        if quote_detector.take(number, line) == Some(Finding::Row) {
+        // The quoting is ambiguous if the line is a valid record only without its quotes, or a
+        // quoted cell spans lines of which one is not a record by itself.
+        if quote_detector.take(number, line) == Some(QuoteFinding::Ambiguous) {
             return Err(format!("line {number} {AMBIGUOUS_QUOTES}"));
         }
     }
@@ -130,15 +130,15 @@ struct EnabledWarnings {
 
 /// The records of a file with one on each line.
 pub struct Lines {
-    lines: Splitter<Reader>,
+    lines: LineSplitter<Reader>,
     options: FormatOptions,
     layout: LineLayout,
     /// The cells of the row last read, with `--quoted`.
-    cells: Option<Row>,
+    cells: Option<RowParser>,
     /// Detects spreadsheet quoting; `None` if detection is finished or disabled.
     quote_detector: Option<QuoteDetector>,
     /// Detects titles, column names and extra columns; `None` if detection is finished or disabled.
-    table: Option<Table>,
+    table: Option<HeaderDetector>,
     enabled: EnabledWarnings,
     warnings: Vec<String>,
 }
@@ -149,7 +149,7 @@ impl Lines {
     /// # Errors
     /// Its first lines have quotes that may join them, or are JSON that is not UTF-8.
     pub fn new(
-        text: Text,
+        text: DecodedInput,
         ends: LineEnding,
         options: FormatOptions,
         is_pipe: bool,
@@ -164,12 +164,12 @@ impl Lines {
         let on_end =
             options.ends_in_crlf().is_none() && options.line_format() != Some(Format::Jsonl);
         Ok(Self {
-            lines: Splitter::new(text.into_reader(), ends, is_quoted),
+            lines: LineSplitter::new(text.into_reader(), ends, is_quoted),
             options,
             layout,
-            cells: is_quoted.then(|| Row::new(b'\t', ends, true)),
+            cells: is_quoted.then(|| RowParser::new(b'\t', ends, true)),
             quote_detector: options.quote_detector(),
-            table: Some(Table::new(options.has_header, options.line_format())),
+            table: Some(HeaderDetector::new(options.has_header, options.line_format())),
             enabled: EnabledWarnings { on_end, on_bom: true, on_text: true },
             warnings: layout.is_doubtful.then(|| CRLF.to_owned()).into_iter().collect(),
         })
@@ -201,11 +201,11 @@ impl Lines {
     /// Returns the content of a row that is not blank.
     fn take(&mut self, mut row: Vec<u8>, skip: u64) -> Item {
         let number = self.lines.number;
-        let tabs = self.cells.as_ref().map(Row::delimiters);
+        let tabs = self.cells.as_ref().map(RowParser::delimiters);
         match self.table.as_mut().map(|table| table.take(number, &row, tabs)) {
-            Some(Role::Names) => self.warnings.push(format!("line {number} {NAMES}")),
-            Some(Role::Header) => self.layout.header_end = self.layout.header_end.max(number),
-            Some(Role::Record) | None => {}
+            Some(LineRole::Names) => self.warnings.push(format!("line {number} {NAMES}")),
+            Some(LineRole::Header) => self.layout.header_end = self.layout.header_end.max(number),
+            Some(LineRole::Record) | None => {}
         }
         if number <= self.layout.header_end {
             return Item::Skipped;
@@ -215,15 +215,17 @@ impl Lines {
             .as_mut()
             .and_then(|quote_detector| quote_detector.take(number, &row))
         {
-            Some(Finding::Row) => return Item::Refused(AMBIGUOUS_QUOTES.to_owned()),
-            Some(Finding::Record) => self.warnings.push(quotes::remark(number, "a cell")),
+            Some(QuoteFinding::Ambiguous) => return Item::InvalidFile(AMBIGUOUS_QUOTES.to_owned()),
+            Some(QuoteFinding::LoadedAsData) => {
+                self.warnings.push(quotes::quotes_warning(number, "a cell"))
+            }
             None => {}
         }
         if self.has_cr(&row) {
             row.truncate(without_cr(&row).len());
         }
         if self.layout.begins_json && is_non_utf8_json(self.options.line_format(), &row) {
-            return Item::Refused(JSON_NOT_UTF8.to_owned());
+            return Item::InvalidFile(JSON_NOT_UTF8.to_owned());
         }
         if self.enabled.on_text && !begins_json(&row) && std::str::from_utf8(&row).is_err() {
             self.enabled.on_text = false;
@@ -298,8 +300,8 @@ impl Lines {
     }
 }
 
-impl Records for Lines {
-    fn next(&mut self, skip: u64) -> Result<Item, Stop> {
+impl RecordReader for Lines {
+    fn next(&mut self, skip: u64) -> Result<Item, ReadError> {
         let mut row = match self.lines.next()? {
             Line::Whole(line) => line,
             Line::TooLong => return Ok(Item::Rejected(TOO_LONG.to_owned())),
@@ -307,15 +309,16 @@ impl Records for Lines {
                 let quote_detector = self.quote_detector.take();
                 self.warnings
                     .extend(quote_detector.and_then(|quote_detector| quote_detector.warning()));
-                self.warnings
-                    .extend(self.table.take().into_iter().flat_map(Table::layout_warnings));
+                self.warnings.extend(
+                    self.table.take().into_iter().flat_map(HeaderDetector::layout_warnings),
+                );
                 return Ok(Item::End);
             }
         };
         self.strip_bom(&mut row);
         let first = self.lines.number;
         if !self.complete(&mut row)? {
-            return Ok(Item::Refused(quotes::unmatched(first)));
+            return Ok(Item::InvalidFile(quotes::unmatched(first)));
         }
         Ok(if is_blank(&row) { Item::Skipped } else { self.take(row, skip) })
     }

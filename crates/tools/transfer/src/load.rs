@@ -31,10 +31,10 @@ use tokio::time::MissedTickBehavior;
 
 use crate::args::{InputFormat, LoadArgs};
 use crate::format::Record;
-use crate::lanes::{Lanes, lane_of};
 use crate::progress::Checkpoint;
-use crate::send::{Sent, is_rejection, send};
-use crate::source::{FormatOptions, Item, Source, open};
+use crate::queues::{RangeQueues, queue_of};
+use crate::send::{BatchResult, is_rejection, send};
+use crate::source::{FormatOptions, InputFile, Item, open};
 
 /// Maximum number of chunks of a file in the queue; each may contain one record of any length.
 const CHUNKS_READ_AHEAD: usize = 4;
@@ -42,8 +42,8 @@ const CHUNKS_READ_AHEAD: usize = 4;
 const CHUNK_LINES_MAX: usize = 1_000;
 /// Size of the records at which a chunk is closed.
 const CHUNK_BYTES: usize = 1 << 18;
-/// Interval of [`Lanes::tick`], which sends the records that wait in the *lanes*, one queue per
-/// range. A record waits at most two intervals for its batch to fill.
+/// Interval of [`RangeQueues::tick`], which sends the records that wait in the queue of each range.
+/// A record waits at most two intervals for its batch to fill.
 const TICK_INTERVAL: Duration = Duration::from_millis(500);
 /// Number of rejected lines that are reported individually.
 const REPORTED_MAX: u64 = 10;
@@ -52,7 +52,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Counts of the outcomes of all lines.
 #[derive(Default)]
-struct Tally {
+struct LoadReport {
     loaded: u64,
     rejected: u64,
     /// Records that may or may not have been written.
@@ -76,7 +76,7 @@ struct Tally {
     is_pipe: bool,
 }
 
-impl Tally {
+impl LoadReport {
     fn reject(&mut self, line: u64, why: &str) {
         self.rejected += 1;
         if self.rejected <= REPORTED_MAX {
@@ -131,7 +131,7 @@ type LineChunk = Vec<(u64, LineContent)>;
 /// Reads the lines after the first `skip` on a separate thread, so that earlier lines are written
 /// while a pipe blocks. Lines that arrive together are sent as one chunk, because each send wakes a
 /// thread.
-fn read(mut source: Source, file: String, skip: u64) -> mpsc::Receiver<LineChunk> {
+fn read(mut source: InputFile, file: String, skip: u64) -> mpsc::Receiver<LineChunk> {
     let (sender, receiver) = mpsc::channel(CHUNKS_READ_AHEAD);
     std::thread::spawn(move || {
         let mut chunk = LineChunk::new();
@@ -140,8 +140,10 @@ fn read(mut source: Source, file: String, skip: u64) -> mpsc::Receiver<LineChunk
             let found = match source.next(skip) {
                 Ok(Item::End) => Some(LineContent::End),
                 Ok(Item::Skipped) => None,
-                // `Refused` would fail a whole file, but in a pipe it rejects only this line.
-                Ok(Item::Rejected(why) | Item::Refused(why)) => Some(LineContent::Rejected(why)),
+                // `InvalidFile` would fail a whole file, but in a pipe it rejects only this line.
+                Ok(Item::Rejected(why) | Item::InvalidFile(why)) => {
+                    Some(LineContent::Rejected(why))
+                }
                 Ok(Item::Record(record)) => {
                     bytes += record.key.len() + record.value.len();
                     Some(LineContent::Record(record))
@@ -167,7 +169,7 @@ fn read(mut source: Source, file: String, skip: u64) -> mpsc::Receiver<LineChunk
 }
 
 /// The state of one file's loading.
-struct Loading<'w> {
+struct FileLoad<'w> {
     client: Client,
     /// The clients of the additional writers, created on demand.
     forks: &'w mut Vec<Client>,
@@ -175,32 +177,32 @@ struct Loading<'w> {
     unopened: Vec<Bytes>,
     /// The cluster map at the start of the load. It only decides which records share a batch.
     map: ClusterMap,
-    lanes: Lanes,
-    tally: Tally,
+    queues: RangeQueues,
+    tally: LoadReport,
     /// Number of lines that have been read.
     read: u64,
     /// Whether records that belonged to a lease are loaded too, without an expiry.
     with_leased: bool,
 }
 
-impl<'w> Loading<'w> {
+impl<'w> FileLoad<'w> {
     /// Begins a file of which `read` lines are skipped.
     fn new(
         client: &Client,
         forks: &'w mut Vec<Client>,
-        tally: Tally,
+        tally: LoadReport,
         read: u64,
         with_leased: bool,
     ) -> Self {
         let map = client.map();
         let ranges = map.ranges_of(client.keyspace_name());
-        let lanes = Lanes::new(ranges.map_or(usize::MAX, |ranges| ranges.len()));
+        let queues = RangeQueues::new(ranges.map_or(usize::MAX, |ranges| ranges.len()));
         Self {
             client: client.clone(),
             forks,
             unopened: Vec::new(),
             map,
-            lanes,
+            queues,
             tally,
             read,
             with_leased,
@@ -223,7 +225,7 @@ impl<'w> Loading<'w> {
             self.take(line, found);
         }
         if is_last {
-            self.lanes.complete();
+            self.queues.complete();
         }
         is_last
     }
@@ -237,9 +239,9 @@ impl<'w> Loading<'w> {
             }
             LineContent::Record(record) => {
                 let hash = position(&record.key);
-                let range = lane_of(&self.map, self.client.keyspace_name(), hash);
+                let range = queue_of(&self.map, self.client.keyspace_name(), hash);
                 let key = record.key.clone();
-                if self.lanes.push(range, line, record) {
+                if self.queues.push(range, line, record) {
                     self.unopened.push(key);
                 }
             }
@@ -251,11 +253,11 @@ impl<'w> Loading<'w> {
     }
 
     /// Processes the end of a batch.
-    fn ended(&mut self, sent: Sent) {
+    fn ended(&mut self, sent: BatchResult) {
         let failed = sent.failures.iter().filter(|(_, error)| !is_rejection(error));
-        self.lanes.ended(sent.range, sent.writer, failed.map(|(line, _)| *line).min());
+        self.queues.ended(sent.range, sent.writer, failed.map(|(line, _)| *line).min());
         if sent.was_throttled {
-            self.lanes.slow_down();
+            self.queues.slow_down();
         }
         self.tally.take(sent.failures, sent.expired, sent.records);
     }
@@ -277,8 +279,8 @@ impl<'w> Loading<'w> {
                 let client = self.client.clone();
                 opening.push(async move { client.open_session(&key).await });
             }
-            self.lanes.opening = opening.len();
-            while is_healthy && let Some(batch) = self.lanes.take() {
+            self.queues.opening = opening.len();
+            while is_healthy && let Some(batch) = self.queues.take() {
                 in_flight.push(send(self.client(batch.writer), batch));
             }
             if in_flight.is_empty() && (is_read || !is_healthy) {
@@ -286,7 +288,7 @@ impl<'w> Loading<'w> {
                 self.tally.failure = self.tally.failure.take().or(unread);
                 return Ok(());
             }
-            let may_read = is_healthy && !is_read && !self.lanes.is_full();
+            let may_read = is_healthy && !is_read && !self.queues.is_full();
             tokio::select! {
                 Some(sent) = in_flight.next(), if !in_flight.is_empty() => {
                     self.ended(sent);
@@ -299,7 +301,7 @@ impl<'w> Loading<'w> {
                 },
                 // After an error, the first batch of the range tries again, and reports it.
                 Some(_) = opening.next(), if !opening.is_empty() => {}
-                _ = ticker.tick() => self.lanes.tick(),
+                _ = ticker.tick() => self.queues.tick(),
             }
         }
     }
@@ -366,7 +368,7 @@ async fn load_files(
         warnings.iter().for_each(|warning| output::note(&format!("{name}: {warning}")));
         files.push((file, source));
     }
-    // Records are assigned to lanes by the map.
+    // Records are assigned to queues by the map.
     client.ready().await?;
     let target = target(&client.map(), keyspace);
     let checkpoints: Vec<Checkpoint> =
@@ -374,7 +376,7 @@ async fn load_files(
     if !arguments.resume {
         checkpoints.iter().for_each(Checkpoint::remove);
     }
-    let mut tally = Tally::default();
+    let mut tally = LoadReport::default();
     let mut skipped = 0;
     let bar = bar();
     for (index, ((file, source), checkpoint)) in files.into_iter().zip(&checkpoints).enumerate() {
@@ -386,21 +388,21 @@ async fn load_files(
         }
         let skip = if arguments.resume && !tally.is_pipe { checkpoint.read() } else { 0 };
         skipped += skip;
-        let mut loading = Loading::new(client, forks, tally, skip, arguments.with_leased);
+        let mut loading = FileLoad::new(client, forks, tally, skip, arguments.with_leased);
         let mut saved_at = Instant::now();
         let mut later = checkpoints.iter().skip(index + 1);
-        let progress = |loading: &Loading<'_>| {
+        let progress = |loading: &FileLoad<'_>| {
             // This file may have overwritten what later ones have loaded before.
             later.by_ref().for_each(Checkpoint::remove);
             bar.set_position(loading.tally.loaded);
             if saved_at.elapsed() >= PROGRESS_INTERVAL {
-                checkpoint.write(loading.lanes.settled(loading.read));
+                checkpoint.write(loading.queues.settled(loading.read));
                 saved_at = Instant::now();
             }
         };
         let found = read(source, loading.tally.file.clone(), skip);
         loading.run(found, progress).await?;
-        let settled = loading.lanes.settled(loading.read);
+        let settled = loading.queues.settled(loading.read);
         tally = loading.tally;
         if let Some(error) = &tally.failure {
             checkpoint.write(settled);
@@ -420,7 +422,7 @@ async fn load_files(
 }
 
 /// Reports the error that has ended loading after line `settled`; returns the exit code for it.
-fn stopped(form: Output, error: &Error, tally: &Tally, settled: u64) -> Exit {
+fn stopped(form: Output, error: &Error, tally: &LoadReport, settled: u64) -> Exit {
     let line = format!("{}{} {settled}", tally.file, tally.unit);
     // Standard input and pipes cannot be read again.
     let text = match (tally.is_pipe || tally.path == "-", error) {
@@ -435,7 +437,7 @@ fn stopped(form: Output, error: &Error, tally: &Tally, settled: u64) -> Exit {
 }
 
 /// Reports how many valid records were left out, and why.
-fn explain(tally: &Tally) {
+fn explain(tally: &LoadReport) {
     if tally.expired > 0 {
         output::note(&format!("records skipped because they have expired: {}", tally.expired));
     }
@@ -448,7 +450,7 @@ fn explain(tally: &Tally) {
     }
 }
 
-fn report(form: Output, tally: &Tally, skip: u64, took: Duration) -> Result<()> {
+fn report(form: Output, tally: &LoadReport, skip: u64, took: Duration) -> Result<()> {
     explain(tally);
     let seconds = took.as_secs_f64();
     if form == Output::Json {
@@ -483,7 +485,7 @@ mod tests {
     fn an_unknown_outcome_is_what_ends_a_load_whatever_failed_besides() {
         let (full, unknown) = (Error::DiskFull("full".into()), Error::Unknown("lost".into()));
         for failures in [[&full, &unknown], [&unknown, &full]] {
-            let mut tally = Tally::default();
+            let mut tally = LoadReport::default();
             tally.take((1..).zip(failures.map(Error::clone)).collect(), 0, 2);
             assert_eq!(tally.failure, Some(unknown.clone()));
         }

@@ -14,19 +14,19 @@
 use bytes::Bytes;
 use memchr::{memchr, memchr_iter};
 
-use crate::cells::Row;
+use crate::cells::RowParser;
 use crate::format::{
     Format, Record, begins_json, checked, is_blank, is_header, is_quoted, parse as parse_line,
     without_cr,
 };
 use crate::split::LineEnding;
 
-/// Error message for a line with a [`Finding::Row`].
+/// Error message for a line with a [`QuoteFinding::Ambiguous`].
 pub const AMBIGUOUS_QUOTES: &str = "has a cell in spreadsheet-style quotes; pass --quoted to \
                                     remove the quotes, or --no-quoted to load each line on its own";
 
 /// Returns the warning that the quotes around `what` are loaded as data.
-pub fn remark(line: u64, what: &str) -> String {
+pub fn quotes_warning(line: u64, what: &str) -> String {
     format!(
         "line {line} has quotes around {what}: the quotes are loaded as data; if a spreadsheet \
          added them, --quoted removes them"
@@ -58,7 +58,7 @@ pub fn is_ambiguous(key: &str, value: &str) -> bool {
 ///
 /// # Errors
 /// The same as for [`parse_line`].
-pub fn parse(format: Option<Format>, row: &[u8], cells: &Row) -> Result<Record, String> {
+pub fn parse(format: Option<Format>, row: &[u8], cells: &RowParser) -> Result<Record, String> {
     let text = [cells.text(), trailing_cr(row)].concat();
     match cells.cells().next().filter(|_| cells.delimiters() > 0) {
         // The first TAB belongs to the key, not to the line.
@@ -75,8 +75,8 @@ pub fn trailing_cr(line: &[u8]) -> &[u8] {
     line.get(without_cr(line).len()..).unwrap_or_default()
 }
 
-fn tsv_row() -> Row {
-    Row::new(b'\t', LineEnding::Lf, true)
+fn tsv_row() -> RowParser {
+    RowParser::new(b'\t', LineEnding::Lf, true)
 }
 
 /// Whether a cell of a TSV line begins with a quote.
@@ -86,38 +86,38 @@ fn has_quoted_cell(line: &[u8]) -> bool {
 
 /// Quoting that almost certainly comes from a spreadsheet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Finding {
+pub enum QuoteFinding {
     /// The line is a valid record even if its quotes are data, so it is loaded with a warning. Only
     /// the first such line is reported.
-    Record,
+    LoadedAsData,
     /// The file is refused. Either the line is a record only without its quotes, or the quotes join
     /// several lines, one of which is not a record on its own.
-    Row,
+    Ambiguous,
 }
 
 /// Scans a file, line by line, for quotes that a spreadsheet has added.
 #[derive(Debug)]
 pub struct QuoteDetector {
     /// The last line, as a row of its own.
-    alone: Row,
+    alone: RowParser,
     /// The row that began in an earlier line, as long as its last cell is open.
-    joined: Row,
+    joined: RowParser,
     /// Whether one of the lines of `joined` holds no record of its own.
     has_rest: bool,
-    /// Whether there was a [`Finding::Record`].
+    /// Whether there was a [`QuoteFinding::LoadedAsData`].
     has_record: bool,
-    /// The guess that there are quotes around all keys.
-    keys: Guess,
-    /// The guess that there are quotes around all cells with a comma.
-    commas: Guess,
-    /// The guess that there are quotes around all text.
-    texts: Guess,
+    /// The hypothesis that there are quotes around all keys.
+    keys: QuotingHypothesis,
+    /// The hypothesis that there are quotes around all cells with a comma.
+    commas: QuotingHypothesis,
+    /// The hypothesis that there are quotes around all text.
+    texts: QuotingHypothesis,
 }
 
 /// The hypothesis that a program has quoted all cells of one kind, and no others. It holds until a
 /// cell contradicts it.
 #[derive(Clone, Copy, Debug, Default)]
-struct Guess {
+struct QuotingHypothesis {
     /// The first line with quotes around a cell.
     line: Option<u64>,
     /// Whether there is a cell of this kind without quotes, or another one with them.
@@ -131,19 +131,18 @@ impl Default for QuoteDetector {
             joined: tsv_row(),
             has_rest: false,
             has_record: false,
-            keys: Guess::default(),
-            commas: Guess::default(),
-            texts: Guess::default(),
+            keys: QuotingHypothesis::default(),
+            commas: QuotingHypothesis::default(),
+            texts: QuotingHypothesis::default(),
         }
     }
 }
 
 impl QuoteDetector {
     /// Reads a line. Returns a finding if the line completes a row with spreadsheet quoting.
-    pub fn take(&mut self, number: u64, line: &[u8]) -> Option<Finding> {
+    pub fn take(&mut self, number: u64, line: &[u8]) -> Option<QuoteFinding> {
         let has_quote = memchr(b'"', line).is_some();
-        // Updates the three guesses.
-        self.weigh(number, line, has_quote);
+        self.update_hypotheses(number, line, has_quote);
         if !self.joined.is_open() && !has_quoted_cell(line) {
             return None;
         }
@@ -152,7 +151,7 @@ impl QuoteDetector {
         let has_tab = self.alone.delimiters() > 0;
         // A single cell can only hold a record as JSON.
         if has_spreadsheet_quotes && !has_tab && line.starts_with(b"\"{\"\"") {
-            return Some(Finding::Row);
+            return Some(QuoteFinding::Ambiguous);
         }
         let is_rest = !line.contains(&b'\t') && !is_blank(line);
         if self.joined.is_open() {
@@ -164,7 +163,7 @@ impl QuoteDetector {
                 return None;
             }
             if self.has_rest && self.joined.delimiters() > 0 && !self.joined.is_malformed() {
-                return Some(Finding::Row);
+                return Some(QuoteFinding::Ambiguous);
             }
         }
         if self.alone.is_open() {
@@ -173,22 +172,23 @@ impl QuoteDetector {
         }
         let is_first = has_spreadsheet_quotes && has_tab && !self.has_record;
         self.has_record |= is_first;
-        is_first.then_some(Finding::Record)
+        is_first.then_some(QuoteFinding::LoadedAsData)
     }
 
     /// Returns a warning about quotes that are loaded as data, although a spreadsheet may have
     /// added them. Some spreadsheets quote each cell with a comma, or each that is not a number,
-    /// but a value can also contain such quotes. After a [`Finding::Record`], the user has already
-    /// been warned.
+    /// but a value can also contain such quotes. After a [`QuoteFinding::LoadedAsData`], the user
+    /// has already been warned.
     pub fn warning(&self) -> Option<String> {
         let guesses =
             [(self.commas, "text with a comma"), (self.texts, "text"), (self.keys, "its key")];
         let mut guesses = guesses.into_iter().filter(|(guess, _)| !guess.is_wrong);
-        let found = guesses.find_map(|(guess, what)| guess.line.map(|line| remark(line, what)));
+        let found =
+            guesses.find_map(|(guess, what)| guess.line.map(|line| quotes_warning(line, what)));
         if self.has_record { None } else { found }
     }
 
-    fn weigh(&mut self, number: u64, line: &[u8], has_quote: bool) {
+    fn update_hypotheses(&mut self, number: u64, line: &[u8], has_quote: bool) {
         if self.commas.is_wrong && self.texts.is_wrong && self.keys.is_wrong {
             return;
         }
@@ -230,7 +230,7 @@ mod tests {
     use crate::source::FormatOptions;
     use crate::testing::read;
 
-    fn find(text: &str) -> Option<(u64, Finding)> {
+    fn find(text: &str) -> Option<(u64, QuoteFinding)> {
         let mut quote_detector = QuoteDetector::default();
         let mut lines = (1..).zip(text.lines());
         lines.find_map(|(number, line)| {
@@ -241,16 +241,16 @@ mod tests {
     #[test]
     fn only_quotes_that_a_spreadsheet_needs_are_found_and_those_that_join_lines_asked_about() {
         for (text, line, finding) in [
-            ("a\t1\nb\t\"{\"\"c\"\":1}\"\n", 2, Finding::Record),
-            ("b\t\"say \"\"hi\"\"\"\r\n", 1, Finding::Record),
-            ("b\t\"1\t2\"\n", 1, Finding::Record),
-            ("\"a\"\"b\"\t1\n", 1, Finding::Record),
-            ("b\t1\t\"x \"\"y\"\"\"\t2\n", 1, Finding::Record),
-            ("b\t\"one\n\ntwo\"\nc\t1\n", 3, Finding::Row),
-            ("b\t\"one\ntwo \"\"2\"\"\"\n", 2, Finding::Row),
-            ("\"one\ntwo\"\t3\n", 2, Finding::Row),
-            ("b\t\"stray\nc\t\"one\ntwo\"\n", 3, Finding::Row),
-            ("\"{\"\"key\"\":\"\"a\"\",\"\"value\"\":\"\"1\"\"}\"\n", 1, Finding::Row),
+            ("a\t1\nb\t\"{\"\"c\"\":1}\"\n", 2, QuoteFinding::LoadedAsData),
+            ("b\t\"say \"\"hi\"\"\"\r\n", 1, QuoteFinding::LoadedAsData),
+            ("b\t\"1\t2\"\n", 1, QuoteFinding::LoadedAsData),
+            ("\"a\"\"b\"\t1\n", 1, QuoteFinding::LoadedAsData),
+            ("b\t1\t\"x \"\"y\"\"\"\t2\n", 1, QuoteFinding::LoadedAsData),
+            ("b\t\"one\n\ntwo\"\nc\t1\n", 3, QuoteFinding::Ambiguous),
+            ("b\t\"one\ntwo \"\"2\"\"\"\n", 2, QuoteFinding::Ambiguous),
+            ("\"one\ntwo\"\t3\n", 2, QuoteFinding::Ambiguous),
+            ("b\t\"stray\nc\t\"one\ntwo\"\n", 3, QuoteFinding::Ambiguous),
+            ("\"{\"\"key\"\":\"\"a\"\",\"\"value\"\":\"\"1\"\"}\"\n", 1, QuoteFinding::Ambiguous),
         ] {
             assert_eq!(find(text), Some((line, finding)), "{text}");
         }
@@ -273,17 +273,17 @@ mod tests {
 
     #[test]
     fn quotes_around_all_text_or_all_text_with_commas_are_remarked_upon() {
-        let remark = |text: &str| {
+        let quotes_warning = |text: &str| {
             let mut quote_detector = QuoteDetector::default();
             for (number, line) in (1..).zip(text.lines()) {
                 assert_eq!(quote_detector.take(number, line.as_bytes()), None);
             }
             quote_detector.warning()
         };
-        let found = remark("a\t1\r\nb\t\"Hello, world\"\r\nc\td\r\n").unwrap();
+        let found = quotes_warning("a\t1\r\nb\t\"Hello, world\"\r\nc\td\r\n").unwrap();
         assert!(found.contains("line 2") && found.contains("--quoted"), "{found}");
         for text in ["7\t2.5\n8\t\"hello\"\n", "7\t2024-03-05\r\n\"a\"\t\"b, c\"\r\n9\t\"\"\r\n"] {
-            let found = remark(text).unwrap();
+            let found = quotes_warning(text).unwrap();
             assert!(found.contains("line 2 has quotes around text:"), "{found}");
         }
         for text in [
@@ -294,7 +294,7 @@ mod tests {
             "7\t\"a\"\n8\tb\n",
             "7\t8\n",
         ] {
-            assert_eq!(remark(text), None, "{text}");
+            assert_eq!(quotes_warning(text), None, "{text}");
         }
     }
 

@@ -15,7 +15,7 @@ use holdfast_model::RangeId;
 use holdfast_model::limits::{TTL_MAX, TTL_MIN};
 
 use crate::format::Record;
-use crate::lanes::{Batch, Numbered};
+use crate::queues::{Batch, NumberedRecord};
 use crate::{RETRY_DELAY, THROTTLED_RETRIES_MAX, throttle_delay, wall_ms};
 
 /// Maximum number of attempts to write a record that the cluster cannot accept at the moment.
@@ -28,7 +28,7 @@ pub(super) fn is_rejection(error: &Error) -> bool {
 }
 
 /// A finished batch. All its records belong to one range (shard).
-pub(super) struct Sent {
+pub(super) struct BatchResult {
     pub(super) range: RangeId,
     /// The index of the client that sent it.
     pub(super) writer: usize,
@@ -79,26 +79,33 @@ fn put(record: &Record, is_in_doubt: bool) -> Option<Operation> {
 }
 
 /// Writes the records of one batch and retries those that the cluster cannot accept at the moment.
-pub(super) async fn send(client: Client, batch: Batch) -> Sent {
+pub(super) async fn send(client: Client, batch: Batch) -> BatchResult {
     let Batch { range, writer, records } = batch;
     let count = records.len();
-    let mut sending = Sending { parts: vec![records], ..Sending::default() };
+    let mut sending = BatchState { parts: vec![records], ..BatchState::default() };
     while let Some(part) = sending.parts.pop() {
         let results = sending.write(&client, part).await;
         if let Some(pause) = sending.handle_results(results) {
             tokio::time::sleep(pause).await;
         }
     }
-    let Sending { mut failures, expired, attempts, .. } = sending;
+    let BatchState { mut failures, expired, attempts, .. } = sending;
     failures.sort_by_key(|(line, _)| *line);
-    Sent { range, writer, records: count, failures, expired, was_throttled: attempts.throttled > 0 }
+    BatchResult {
+        range,
+        writer,
+        records: count,
+        failures,
+        expired,
+        was_throttled: attempts.throttled > 0,
+    }
 }
 
 /// The state of a batch over its attempts.
 #[derive(Default)]
-struct Sending {
+struct BatchState {
     /// The records that are left to write, in parts that are sent together; the last one is next.
-    parts: Vec<Vec<Numbered>>,
+    parts: Vec<Vec<NumberedRecord>>,
     /// The lines that an attempt may have written.
     in_doubt: BTreeSet<u64>,
     attempts: Attempts,
@@ -107,13 +114,13 @@ struct Sending {
     expired: u64,
 }
 
-impl Sending {
+impl BatchState {
     /// Sends the records that have not expired, and returns each with its error, if it has one.
     async fn write(
         &mut self,
         client: &Client,
-        part: Vec<Numbered>,
-    ) -> Vec<(Numbered, Option<Error>)> {
+        part: Vec<NumberedRecord>,
+    ) -> Vec<(NumberedRecord, Option<Error>)> {
         let mut batch = client.batch();
         let mut sent = Vec::with_capacity(part.len());
         for (line, record) in part {
@@ -133,7 +140,10 @@ impl Sending {
 
     /// Fails or requeues the unsuccessful records of an attempt. Returns the pause before the next
     /// attempt, if one is needed.
-    fn handle_results(&mut self, results: Vec<(Numbered, Option<Error>)>) -> Option<Duration> {
+    fn handle_results(
+        &mut self,
+        results: Vec<(NumberedRecord, Option<Error>)>,
+    ) -> Option<Duration> {
         let is_alone = results.len() == 1;
         // `suspects` were rejected together, and are bisected to find the invalid ones.
         let (mut retries, mut suspects, mut pause) = (Vec::new(), Vec::new(), None);

@@ -15,12 +15,12 @@ use std::path::Path;
 
 use crate::args::InputFormat;
 use crate::csv::Csv;
-use crate::detect::{Layout, detect};
+use crate::detect::{DetectedFormat, detect};
 use crate::document::Document;
 use crate::format::{Format, Record, shown};
 use crate::lines::Lines;
 use crate::quotes::QuoteDetector;
-use crate::text::{Decoders, Text};
+use crate::text::{DecodeCommands, DecodedInput};
 
 /// The reason to reject a record whose text is too long to be read.
 pub const TOO_LONG: &str = "it exceeds the maximum size of a record";
@@ -77,7 +77,7 @@ pub enum Item {
     Rejected(String),
     /// A reason to refuse the whole file, worded to follow "line N". In a pipe, only this item is
     /// rejected.
-    Refused(String),
+    InvalidFile(String),
     /// Nothing to load: a blank line, a header, or a record that the caller skips.
     Skipped,
     /// The end of the file.
@@ -86,23 +86,23 @@ pub enum Item {
 
 /// The reason why the rest of a file cannot be read.
 #[derive(Debug)]
-pub enum Stop {
+pub enum ReadError {
     /// It ends too early, or its bytes cannot be read or decoded.
     Unreadable(io::Error),
     /// Its text is malformed. The message follows "the file", and says where and what to do.
     Malformed(String),
 }
 
-impl From<io::Error> for Stop {
+impl From<io::Error> for ReadError {
     fn from(error: io::Error) -> Self {
         Self::Unreadable(error)
     }
 }
 
 /// The reader of a format.
-pub trait Records {
+pub trait RecordReader {
     /// Returns the next item. Records with a number up to `skip` need not be parsed.
-    fn next(&mut self, skip: u64) -> Result<Item, Stop>;
+    fn next(&mut self, skip: u64) -> Result<Item, ReadError>;
     /// Returns the number of the item last returned, from 1: that of its last line, or in a JSON
     /// document that of the record.
     fn number(&self) -> u64;
@@ -125,17 +125,17 @@ pub fn truncation_warning(line: u64, record: &Record) -> String {
     )
 }
 
-enum Kind {
+enum FormatReader {
     Lines(Box<Lines>),
     Csv(Box<Csv>),
     Document(Box<Document>),
 }
 
 /// An open input file.
-pub struct Source {
-    kind: Kind,
+pub struct InputFile {
+    kind: FormatReader,
     /// The shell commands that decode the file, for the advice in error messages.
-    decoders: Decoders,
+    decoders: DecodeCommands,
     /// Whether it can be read only once, and so has not been checked.
     is_pipe: bool,
 }
@@ -145,30 +145,32 @@ pub struct Source {
 ///
 /// # Errors
 /// The file cannot be read or loaded. The message tells the user what to do.
-pub fn open(path: &Path, options: FormatOptions) -> Result<(Source, Vec<String>), String> {
+pub fn open(path: &Path, options: FormatOptions) -> Result<(InputFile, Vec<String>), String> {
     let failed = |error: io::Error| format!("cannot read the file: {error}");
     if path.is_dir() {
         return Err("is a directory; pass the files in it instead".to_owned());
     }
     let mut file = holdfast_terminal::files::open(path).map_err(|e| e.to_string())?;
     if !file.metadata().map_err(failed)?.is_file() {
-        return Ok((Source::new(file, options, true)?, Vec::new()));
+        return Ok((InputFile::new(file, options, true)?, Vec::new()));
     }
     // Standard input may have been read in part.
     let start = file.stream_position().map_err(failed)?;
-    let mut checked = Source::new(file.try_clone().map_err(failed)?, options, false)?;
+    let mut checked = InputFile::new(file.try_clone().map_err(failed)?, options, false)?;
     checked.check().map_err(|why| checked.decoders.adapt(why))?;
     let warnings = checked.take_warnings();
     file.seek(SeekFrom::Start(start)).map_err(failed)?;
-    let mut source = Source::new(file, options, false)?;
+    let mut source = InputFile::new(file, options, false)?;
     source.kind = match (source.kind, &checked.kind) {
-        (Kind::Lines(lines), Kind::Lines(checked)) => Kind::Lines(Box::new(lines.after(checked))),
+        (FormatReader::Lines(lines), FormatReader::Lines(checked)) => {
+            FormatReader::Lines(Box::new(lines.after(checked)))
+        }
         (kind, _) => kind,
     };
     Ok((source, warnings))
 }
 
-impl Source {
+impl InputFile {
     /// Reads as much of a file as is needed to detect its format.
     ///
     /// # Errors
@@ -178,20 +180,22 @@ impl Source {
         options: FormatOptions,
         is_pipe: bool,
     ) -> Result<Self, String> {
-        let mut text = Text::decode(file)?;
+        let mut text = DecodedInput::decode(file)?;
         let decoders = text.decoders.clone();
         let layout = detect(&mut text, options).map_err(|why| match &text.error {
             Some(error) => format!("cannot read the file: {error}"),
             None => decoders.adapt(why),
         })?;
         let kind = match layout {
-            Layout::Lines(ends) => {
+            DetectedFormat::Lines(ends) => {
                 let lines = Lines::new(text, ends, options, is_pipe);
-                Kind::Lines(Box::new(lines.map_err(|why| decoders.adapt(why))?))
+                FormatReader::Lines(Box::new(lines.map_err(|why| decoders.adapt(why))?))
             }
-            Layout::Csv(plan) => Kind::Csv(Box::new(Csv::new(text.into_reader(), plan))),
-            Layout::Document => {
-                Kind::Document(Box::new(Document::new(text.into_reader(), options)))
+            DetectedFormat::Csv(plan) => {
+                FormatReader::Csv(Box::new(Csv::new(text.into_reader(), plan)))
+            }
+            DetectedFormat::Document => {
+                FormatReader::Document(Box::new(Document::new(text.into_reader(), options)))
             }
         };
         Ok(Self { kind, decoders, is_pipe })
@@ -205,24 +209,24 @@ impl Source {
         match self.records_mut().next(skip) {
             Ok(Item::End) => Ok(Item::End),
             Ok(_) if self.number() <= skip => Ok(Item::Skipped),
-            Ok(Item::Refused(why)) => Ok(Item::Refused(self.decoders.adapt(why))),
+            Ok(Item::InvalidFile(why)) => Ok(Item::InvalidFile(self.decoders.adapt(why))),
             Ok(item) => Ok(item),
-            Err(Stop::Unreadable(error)) => Err(format!("cannot read the file: {error}")),
-            Err(Stop::Malformed(why)) => Err(self.decoders.adapt(format!("the file {why}"))),
+            Err(ReadError::Unreadable(error)) => Err(format!("cannot read the file: {error}")),
+            Err(ReadError::Malformed(why)) => Err(self.decoders.adapt(format!("the file {why}"))),
         }
     }
 
-    /// See [`Records::number`].
+    /// See [`RecordReader::number`].
     pub fn number(&self) -> u64 {
         self.records().number()
     }
 
-    /// Returns the unit of [`Source::number`].
+    /// Returns the unit of [`InputFile::number`].
     pub fn unit(&self) -> &'static str {
-        if matches!(self.kind, Kind::Document(_)) { "record" } else { "line" }
+        if matches!(self.kind, FormatReader::Document(_)) { "record" } else { "line" }
     }
 
-    /// See [`Records::is_next_buffered`].
+    /// See [`RecordReader::is_next_buffered`].
     pub fn is_next_buffered(&self) -> bool {
         self.records().is_next_buffered()
     }
@@ -248,7 +252,7 @@ impl Source {
     fn check(&mut self) -> Result<(), String> {
         let unit = self.unit();
         // Lines are only detected as such if there are records among them.
-        let mut has_record = matches!(self.kind, Kind::Lines(_));
+        let mut has_record = matches!(self.kind, FormatReader::Lines(_));
         let mut rejection = None;
         loop {
             let item = self.records_mut().next(u64::MAX);
@@ -261,9 +265,9 @@ impl Source {
                     let first = || format!("contains no valid record ({unit} {number}: {why})");
                     rejection.get_or_insert_with(first);
                 }
-                Ok(Item::Refused(why)) => return Err(format!("{unit} {number} {why}")),
-                Err(Stop::Malformed(why)) => return Err(why),
-                Err(Stop::Unreadable(error)) => {
+                Ok(Item::InvalidFile(why)) => return Err(format!("{unit} {number} {why}")),
+                Err(ReadError::Malformed(why)) => return Err(why),
+                Err(ReadError::Unreadable(error)) => {
                     return Err(format!(
                         "cannot be read beyond {unit} {number}: {error}; {TRUNCATED_ADVICE}"
                     ));
@@ -272,19 +276,19 @@ impl Source {
         }
     }
 
-    fn records(&self) -> &dyn Records {
+    fn records(&self) -> &dyn RecordReader {
         match &self.kind {
-            Kind::Lines(lines) => &**lines,
-            Kind::Csv(csv) => &**csv,
-            Kind::Document(document) => &**document,
+            FormatReader::Lines(lines) => &**lines,
+            FormatReader::Csv(csv) => &**csv,
+            FormatReader::Document(document) => &**document,
         }
     }
 
-    fn records_mut(&mut self) -> &mut dyn Records {
+    fn records_mut(&mut self) -> &mut dyn RecordReader {
         match &mut self.kind {
-            Kind::Lines(lines) => &mut **lines,
-            Kind::Csv(csv) => &mut **csv,
-            Kind::Document(document) => &mut **document,
+            FormatReader::Lines(lines) => &mut **lines,
+            FormatReader::Csv(csv) => &mut **csv,
+            FormatReader::Document(document) => &mut **document,
         }
     }
 }

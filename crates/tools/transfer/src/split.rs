@@ -34,7 +34,7 @@ impl LineEnding {
     }
 }
 
-/// The result of [`Splitter::next`].
+/// The result of [`LineSplitter::next`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Line {
     /// A line without its ending.
@@ -46,7 +46,7 @@ pub enum Line {
 }
 
 /// The lines of a text.
-pub struct Splitter<R> {
+pub struct LineSplitter<R> {
     reader: R,
     ends: LineEnding,
     /// Whether a quote can continue a record in the next line.
@@ -59,7 +59,7 @@ pub struct Splitter<R> {
     pub is_next_buffered: bool,
 }
 
-impl<R: BufRead> Splitter<R> {
+impl<R: BufRead> LineSplitter<R> {
     pub fn new(reader: R, ends: LineEnding, has_quotes: bool) -> Self {
         Self { reader, ends, has_quotes, number: 0, ending: b"", is_next_buffered: false }
     }
@@ -115,7 +115,7 @@ mod tests {
     fn lines_and_endings_are_the_same_however_the_text_arrives() {
         for size in 1..6 {
             let reader = io::BufReader::with_capacity(size, &b"a\r\nbc\r\rd\ne"[..]);
-            let mut lines = Splitter::new(reader, LineEnding::Any, false);
+            let mut lines = LineSplitter::new(reader, LineEnding::Any, false);
             for (line, ending) in [("a", "\r\n"), ("bc", "\r"), ("", "\r"), ("d", "\n"), ("e", "")]
             {
                 assert_eq!(lines.next().unwrap(), Line::Whole(line.into()));

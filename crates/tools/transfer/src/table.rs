@@ -19,7 +19,7 @@ const HEADER_LINES_MAX: u64 = 5;
 
 /// The role of a line in its table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub enum LineRole {
     /// A record, as far as the structure of the table shows.
     Record,
     /// Possibly column names, although the user has not passed `--header`.
@@ -30,7 +30,7 @@ pub enum Role {
 
 /// The state of the detection, updated line by line.
 #[derive(Debug)]
-pub struct Table {
+pub struct HeaderDetector {
     /// `Some(true)` with `--header`, and `Some(false)` with `--no-header`.
     has_header: Option<bool>,
     /// Whether lines can be TSV.
@@ -72,7 +72,7 @@ impl Title {
     }
 }
 
-impl Table {
+impl HeaderDetector {
     /// Creates a table of which nothing has been read.
     pub fn new(has_header: Option<bool>, format: Option<Format>) -> Self {
         Self {
@@ -91,14 +91,14 @@ impl Table {
 
     /// Reads the next line that is not blank. `number` is that of its end: with quotes, a line can
     /// contain line feeds, and `tabs` is the number of TABs outside of them.
-    pub fn take(&mut self, number: u64, line: &[u8], tabs: Option<usize>) -> Role {
+    pub fn take(&mut self, number: u64, line: &[u8], tabs: Option<usize>) -> LineRole {
         self.lines += 1;
         let is_first = self.lines == 1;
         if is_first {
             self.first = number;
         }
         let role = self.role(number, line, tabs, is_first);
-        let may_name = self.is_tsv && self.has_header != Some(false) && role == Role::Record;
+        let may_name = self.is_tsv && self.has_header != Some(false) && role == LineRole::Record;
         let cells = line.split(|byte| *byte == b'\t');
         if may_name && self.lines <= HEADER_LINES_MAX && column_names(cells).is_some() {
             self.names.get_or_insert(number);
@@ -107,10 +107,10 @@ impl Table {
         role
     }
 
-    fn role(&mut self, number: u64, line: &[u8], tabs: Option<usize>, is_first: bool) -> Role {
+    fn role(&mut self, number: u64, line: &[u8], tabs: Option<usize>, is_first: bool) -> LineRole {
         if !self.is_above {
             self.count(line, tabs);
-            return Role::Record;
+            return LineRole::Record;
         }
         let has_names = self.is_tsv && is_header(line);
         self.is_above = !has_names && is_title(line);
@@ -118,7 +118,7 @@ impl Table {
         if has_names || is_left_out {
             // The message about this line covers a title above it.
             self.title = None;
-            return if is_left_out { Role::Header } else { Role::Names };
+            return if is_left_out { LineRole::Header } else { LineRole::Names };
         }
         if self.is_above {
             // Without a key it is rejected anyway.
@@ -132,7 +132,7 @@ impl Table {
             }
             self.count(line, tabs);
         }
-        Role::Record
+        LineRole::Record
     }
 
     /// Counts a record and its columns.
@@ -191,8 +191,8 @@ mod tests {
     use crate::format::is_blank;
 
     /// Returns the roles of all lines that are not blank, and the remarks.
-    fn read(text: &str, has_header: Option<bool>) -> (Vec<Role>, Vec<String>) {
-        let mut table = Table::new(has_header, None);
+    fn read(text: &str, has_header: Option<bool>) -> (Vec<LineRole>, Vec<String>) {
+        let mut table = HeaderDetector::new(has_header, None);
         let lines = (1..).zip(text.lines()).filter(|(_, line)| !is_blank(line.as_bytes()));
         let roles = lines.map(|(number, line)| table.take(number, line.as_bytes(), None)).collect();
         (roles, table.layout_warnings().collect())
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn only_the_lines_above_the_first_value_can_name_columns() {
-        use Role::{Header, Names, Record};
+        use LineRole::{Header, Names, Record};
         for (text, unknown, with_header) in [
             ("Rates\t\n\t\nkey\tvalue\na\t1\n", [Record, Names, Record], [Header, Header, Record]),
             ("place\trate\nkey\tvalue\na\t1\n", [Record; 3], [Header, Record, Record]),
@@ -247,13 +247,13 @@ mod tests {
 
     #[test]
     fn a_cell_in_quotes_is_one_column_and_one_line() {
-        let mut table = Table::new(None, None);
-        assert_eq!(table.take(1, b"Rates\t", Some(1)), Role::Record);
-        assert_eq!(table.take(3, b"a\t\"one\ntwo\t2\"", Some(1)), Role::Record);
-        assert_eq!(table.take(4, b"b\t\"1\t2\"", Some(1)), Role::Record);
+        let mut table = HeaderDetector::new(None, None);
+        assert_eq!(table.take(1, b"Rates\t", Some(1)), LineRole::Record);
+        assert_eq!(table.take(3, b"a\t\"one\ntwo\t2\"", Some(1)), LineRole::Record);
+        assert_eq!(table.take(4, b"b\t\"1\t2\"", Some(1)), LineRole::Record);
         assert_eq!(table.columns, None);
         // With another empty value, only a blank line would make the first line a title.
-        assert_eq!(table.take(5, b"\"c\"\t", Some(1)), Role::Record);
+        assert_eq!(table.take(5, b"\"c\"\t", Some(1)), LineRole::Record);
         assert_eq!(table.layout_warnings().count(), 0);
     }
 }

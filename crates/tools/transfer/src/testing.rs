@@ -3,19 +3,19 @@
 use std::io::{self, Cursor, Read, Write};
 
 use crate::format::Record;
-use crate::source::{FormatOptions, Item, Source, open};
+use crate::source::{FormatOptions, InputFile, Item, open};
 
 /// Everything that was found in a file.
 #[derive(Debug, Default)]
-pub struct Found {
+pub struct ParsedFile {
     pub records: Vec<Record>,
     /// Numbers and reasons.
     pub rejections: Vec<(u64, String)>,
     pub warnings: Vec<String>,
 }
 
-impl Found {
-    fn of(mut source: Source, warnings: Vec<String>) -> Result<Self, String> {
+impl ParsedFile {
+    fn of(mut source: InputFile, warnings: Vec<String>) -> Result<Self, String> {
         let mut found = Self { warnings, ..Self::default() };
         loop {
             let item = source.next(0)?;
@@ -24,7 +24,7 @@ impl Found {
                 Item::End => return Ok(found),
                 Item::Skipped => {}
                 Item::Record(record) => found.records.push(record),
-                Item::Rejected(why) | Item::Refused(why) => {
+                Item::Rejected(why) | Item::InvalidFile(why) => {
                     found.rejections.push((source.number(), why));
                 }
             }
@@ -44,12 +44,12 @@ impl Found {
 }
 
 /// Reads a file with these bytes, whose name is misleading.
-pub fn read(bytes: &[u8], options: FormatOptions) -> Result<Found, String> {
+pub fn read(bytes: &[u8], options: FormatOptions) -> Result<ParsedFile, String> {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("records.gz");
     std::fs::write(&path, bytes).unwrap();
     let (source, warnings) = open(&path, options)?;
-    Ok(Found::of(source, warnings).expect("a file that passed the check can be read"))
+    Ok(ParsedFile::of(source, warnings).expect("a file that passed the check can be read"))
 }
 
 /// Returns the records of a file as `KEY=VALUE`, or the first reason why one is not loaded.
@@ -65,7 +65,8 @@ pub fn trickle(bytes: &[u8], options: FormatOptions) -> Result<Vec<String>, Stri
             (&mut self.0).take(2).read(into)
         }
     }
-    Found::of(Source::new(Slow(Cursor::new(bytes.to_vec())), options, true)?, Vec::new())?.all()
+    ParsedFile::of(InputFile::new(Slow(Cursor::new(bytes.to_vec())), options, true)?, Vec::new())?
+        .all()
 }
 
 /// Returns the warnings about a file.

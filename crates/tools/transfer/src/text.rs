@@ -6,7 +6,7 @@ use std::io::{self, BufRead, BufReader, Cursor, Read};
 
 use flate2::bufread::MultiGzDecoder;
 
-use crate::foreign;
+use crate::unsupported;
 use crate::utf16::Utf16;
 
 /// Number of bytes that suffice to detect the format.
@@ -18,11 +18,11 @@ const UNITS_SAMPLED: usize = 64;
 
 pub type Reader = Box<dyn BufRead + Send>;
 
-/// The shell commands that decode a file in the same way as [`Text::decode`] did.
+/// The shell commands that decode a file in the same way as [`DecodedInput::decode`] did.
 #[derive(Clone, Debug, Default)]
-pub struct Decoders(Vec<&'static str>);
+pub struct DecodeCommands(Vec<&'static str>);
 
-impl Decoders {
+impl DecodeCommands {
     /// Puts the decoders in front of the `iconv` or `jq` command that a message suggests, because
     /// those need the plain text.
     pub fn adapt(&self, message: String) -> String {
@@ -37,7 +37,7 @@ impl Decoders {
 }
 
 /// A text of which the beginning has been read.
-pub struct Text {
+pub struct DecodedInput {
     /// The beginning: at least one line, unless that is longer than [`HEAD_BYTES`].
     pub head: Vec<u8>,
     /// Whether `head` is known to be the whole text.
@@ -46,23 +46,23 @@ pub struct Text {
     pub has_bom: bool,
     /// The error that follows `head`.
     pub error: Option<io::Error>,
-    pub decoders: Decoders,
+    pub decoders: DecodeCommands,
     rest: Reader,
 }
 
-impl Text {
+impl DecodedInput {
     /// Reads the beginning of a file.
     ///
     /// # Errors
     /// The file cannot be read, or has a binary format. The message tells the user what to do.
     pub fn decode(file: impl Read + Send + 'static) -> Result<Self, String> {
-        let mut decoders = Decoders::default();
+        let mut decoders = DecodeCommands::default();
         let mut text = Self::read_head(file)?;
         if holdfast_terminal::files::is_gzip(&text.head) {
             text = Self::read_head(MultiGzDecoder::new(text.into_reader()))?;
             decoders.0.push("gzip -dc");
         }
-        if let Some(why) = foreign::by_magic_number(&text.head) {
+        if let Some(why) = unsupported::by_magic_number(&text.head) {
             return Err(decoders.adapt(why));
         }
         if let Some((is_big_endian, mark)) = utf16(&text.head) {
@@ -84,7 +84,7 @@ impl Text {
 
     /// Extends `head` by what has arrived, and returns that; `None` if nothing more can be read.
     pub fn read_more(&mut self) -> Option<&[u8]> {
-        if self.is_over() {
+        if self.is_exhausted() {
             return None;
         }
         let known = self.head.len();
@@ -105,14 +105,14 @@ impl Text {
     }
 
     /// Whether nothing can be read after `head`.
-    pub fn is_over(&self) -> bool {
+    pub fn is_exhausted(&self) -> bool {
         self.is_whole || self.error.is_some()
     }
 
     /// Returns a reader of the text from its beginning.
     pub fn into_reader(self) -> Reader {
-        let rest = match self.is_over() {
-            true => Box::new(BufReader::new(Ending(self.error))),
+        let rest = match self.is_exhausted() {
+            true => Box::new(BufReader::new(SavedErrorReader(self.error))),
             false => self.rest,
         };
         Box::new(Cursor::new(self.head).chain(rest))
@@ -124,7 +124,7 @@ impl Text {
             is_whole: false,
             has_bom: false,
             error: None,
-            decoders: Decoders::default(),
+            decoders: DecodeCommands::default(),
             rest: Box::new(BufReader::with_capacity(HEAD_BYTES, bytes)),
         };
         text.read_line(HEAD_BYTES);
@@ -136,9 +136,9 @@ impl Text {
 }
 
 /// A reader that returns a saved error, or end of file. A decoder may report its error only once.
-struct Ending(Option<io::Error>);
+struct SavedErrorReader(Option<io::Error>);
 
-impl Read for Ending {
+impl Read for SavedErrorReader {
     fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
         self.0.take().map_or(Ok(0), Err)
     }
@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn bytes_beside_zeros_are_not_taken_for_utf_16() {
         let unmarked = "\u{fc}ber\t\u{3b1}\n".encode_utf16().flat_map(u16::to_le_bytes);
-        let text = Text::decode(Cursor::new(unmarked.collect::<Vec<u8>>())).unwrap();
+        let text = DecodedInput::decode(Cursor::new(unmarked.collect::<Vec<u8>>())).unwrap();
         assert_eq!(text.head, "\u{fc}ber\t\u{3b1}\n".as_bytes());
         for line in [&b"kk\t\0abc\n"[..], b"ab\t\0a\0b\0c\n", b"k\t\0\0\0\x07\n"] {
             assert_eq!(utf16(line), None, "{line:?}");

@@ -2,12 +2,12 @@
 //!
 //! A range is a shard of the keyspace. Each batch becomes one Raft log entry of one range, and the
 //! number of entries determines the cost of a load. So records are buffered here in one queue per
-//! range, called a *lane*, until they fill a batch.
+//! range, until they fill a batch.
 //!
-//! If few batches are in flight, or the buffer is full, the largest lane is sent early, provided
+//! If few batches are in flight, or the buffer is full, the largest queue is sent early, provided
 //! that it holds at least an equal share of the buffer. A full buffer therefore always has such a
-//! lane, however many ranges there are. Beyond 256 ranges, adjacent ranges share a lane, as do the
-//! halves of a range that splits during the load. The SDK divides their batches.
+//! queue, however many ranges there are. Beyond 256 ranges, adjacent ranges share a queue, as do
+//! the halves of a range that splits during the load. The SDK divides their batches.
 //!
 //! A client *session* is the state with which a range recognizes retried writes. A range accepts
 //! about one batch per session at a time. If there are few ranges, several *writers*, each a client
@@ -21,8 +21,8 @@
 //! * A writer has at most one batch of a range in flight. So once the writer retries records, the
 //!   range rejects delayed copies of the earlier attempts.
 //! * Buffered and in-flight records are bounded in number and size, provided that the caller adds
-//!   at most the rest of one chunk of the file while [`Lanes::is_full`].
-//! * After two calls of [`Lanes::tick`], a record no longer waits for its batch to fill.
+//!   at most the rest of one chunk of the file while [`RangeQueues::is_full`].
+//! * After two calls of [`RangeQueues::tick`], a record no longer waits for its batch to fill.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 
@@ -36,12 +36,12 @@ use crate::format::Record;
 const BUFFERED_RECORDS_MAX: usize = 64_000;
 /// Maximum size of the waiting records.
 const BUFFERED_BYTES_MAX: usize = 32 << 20;
-/// Maximum number of lanes: one per range up to this many, and one for keys of no known range.
-const LANES_MAX: usize = RANGES_PER_KEYSPACE_MAX as usize + 1;
-/// Number of records at which a lane may be sent early. They fit into one request of the SDK.
-const ENOUGH_RECORDS: usize = BUFFERED_RECORDS_MAX / LANES_MAX;
-/// Size of the records at which a lane may be sent early.
-const ENOUGH_BYTES: usize = BUFFERED_BYTES_MAX / LANES_MAX;
+/// Maximum number of queues: one per range up to this many, and one for keys of no known range.
+const QUEUES_MAX: usize = RANGES_PER_KEYSPACE_MAX as usize + 1;
+/// Number of records at which a queue may be sent early. They fit into one request of the SDK.
+const ENOUGH_RECORDS: usize = BUFFERED_RECORDS_MAX / QUEUES_MAX;
+/// Size of the records at which a queue may be sent early.
+const ENOUGH_BYTES: usize = BUFFERED_BYTES_MAX / QUEUES_MAX;
 /// Maximum number of records in a batch.
 const BATCH_RECORDS: usize = 1_000;
 /// Size of the records of one range in flight at which a batch is closed. On a slow link, more
@@ -58,11 +58,11 @@ const BYTES_IN_FLIGHT: usize = 8 << 20;
 const BUSY_BATCHES: usize = 4;
 
 /// A record with its line number.
-pub(super) type Numbered = (u64, Record);
+pub(super) type NumberedRecord = (u64, Record);
 
-/// Returns the lane for keys with the hash `position`. The hash ring is divided into equal arcs,
-/// and the lane of an arc is the range that owns its start.
-pub(super) fn lane_of(map: &ClusterMap, keyspace: &str, position: u64) -> RangeId {
+/// Returns the queue for keys with the hash `position`. The hash ring is divided into equal arcs,
+/// and the queue of an arc is the range that owns its start.
+pub(super) fn queue_of(map: &ClusterMap, keyspace: &str, position: u64) -> RangeId {
     let start = position & !(u64::MAX >> RANGES_PER_KEYSPACE_MAX.ilog2());
     // The client routes records for which this map has no range.
     map.lookup(keyspace, start).map_or(RangeId::default(), |range| range.id)
@@ -70,12 +70,12 @@ pub(super) fn lane_of(map: &ClusterMap, keyspace: &str, position: u64) -> RangeI
 
 /// A number of records and their size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Amount {
+struct RecordsSize {
     records: usize,
     bytes: usize,
 }
 
-impl Amount {
+impl RecordsSize {
     fn add(&mut self, record: &Record) {
         self.records += 1;
         self.bytes += record.key.len() + record.value.len();
@@ -96,25 +96,25 @@ pub(super) struct Batch {
     pub(super) range: RangeId,
     /// The writer that sends them, counted from 0.
     pub(super) writer: usize,
-    pub(super) records: Vec<Numbered>,
+    pub(super) records: Vec<NumberedRecord>,
 }
 
 /// A batch in flight.
-struct Flight {
+struct InFlightBatch {
     first_line: u64,
     keys: HashSet<Bytes>,
-    amount: Amount,
+    amount: RecordsSize,
 }
 
 /// The queued and in-flight records of one range.
 #[derive(Default)]
-struct Lane {
+struct RangeQueue {
     /// The records that have not been sent.
-    records: VecDeque<Numbered>,
-    amount: Amount,
+    records: VecDeque<NumberedRecord>,
+    amount: RecordsSize,
     /// The batches in flight, by writer.
-    flights: BTreeMap<usize, Flight>,
-    /// Whether the lane is in [`Lanes::due`], the queue of lanes that are ready to send.
+    flights: BTreeMap<usize, InFlightBatch>,
+    /// Whether the queue is in [`RangeQueues::due`], the list of queues that are ready to send.
     is_due: bool,
     /// Number of queued records that were already queued at the last tick.
     waited: usize,
@@ -122,8 +122,8 @@ struct Lane {
     overdue: usize,
 }
 
-impl Lane {
-    /// Whether nothing of this lane is due or in flight.
+impl RangeQueue {
+    /// Whether nothing of this queue is due or in flight.
     fn is_idle(&self) -> bool {
         !self.is_due && self.flights.is_empty()
     }
@@ -138,7 +138,7 @@ impl Lane {
         BATCH_BYTES.saturating_sub(in_flight.sum())
     }
 
-    /// Marks the lane as due if its next batch is ready, and returns whether it did. While a batch
+    /// Marks the queue as due if its next batch is ready, and returns whether it did. While a batch
     /// is in flight, another of the `writers` is used only for a full batch.
     fn mark_due_if_ready(&mut self, writers: usize) -> bool {
         let is_full = self.amount.reaches(BATCH_RECORDS, BATCH_BYTES);
@@ -146,18 +146,18 @@ impl Lane {
             0 => is_full || self.overdue > 0,
             busy => is_full && busy < writers && self.bytes_left() >= BATCH_BYTES / BUSY_BATCHES,
         };
-        let is_free = |(_, record): &Numbered| !self.is_in_flight(&record.key);
+        let is_free = |(_, record): &NumberedRecord| !self.is_in_flight(&record.key);
         let falls_due = is_ready && !self.is_due && self.records.front().is_some_and(is_free);
         self.is_due |= falls_due;
         falls_due
     }
 
     /// Takes out the next batch, which is in flight from now on. Returns it with its writer.
-    fn take(&mut self) -> (usize, Vec<Numbered>, Amount) {
+    fn take(&mut self) -> (usize, Vec<NumberedRecord>, RecordsSize) {
         let capacity = self.records.len().min(BATCH_RECORDS);
         let mut keys = HashSet::with_capacity(capacity);
         let mut batch = Vec::with_capacity(capacity);
-        let (mut amount, bytes) = (Amount::default(), self.bytes_left());
+        let (mut amount, bytes) = (RecordsSize::default(), self.bytes_left());
         while !amount.reaches(BATCH_RECORDS, bytes)
             && let Some((_, next)) = self.records.front()
             // A key that is in flight, or in this batch already, waits for a later one.
@@ -169,7 +169,7 @@ impl Lane {
         }
         let writer = (0..).find(|writer| !self.flights.contains_key(writer)).unwrap_or_default();
         let first_line = batch.first().map_or(u64::MAX, |(line, _)| *line);
-        self.flights.insert(writer, Flight { first_line, keys, amount });
+        self.flights.insert(writer, InFlightBatch { first_line, keys, amount });
         self.is_due = false;
         self.amount.subtract(amount);
         self.waited = self.waited.saturating_sub(amount.records);
@@ -186,16 +186,16 @@ impl Lane {
 
 /// Records that have been read but are not settled yet.
 #[derive(Default)]
-pub(super) struct Lanes {
-    lanes: BTreeMap<RangeId, Lane>,
+pub(super) struct RangeQueues {
+    queues: BTreeMap<RangeId, RangeQueue>,
     /// Maximum number of batches of one range in flight.
     writers: usize,
-    /// The lanes whose next batch is due, in the order in which they are served.
+    /// The queues whose next batch is due, in the order in which they are served.
     due: VecDeque<RangeId>,
     /// All records that have not been sent.
-    buffered: Amount,
+    buffered: RecordsSize,
     batches_in_flight: usize,
-    in_flight: Amount,
+    in_flight: RecordsSize,
     /// Number of sessions that are being opened; each is a log entry, as a batch is.
     pub(super) opening: usize,
     /// Reduction of [`BATCHES_IN_FLIGHT`] because the cluster has throttled the load.
@@ -204,23 +204,23 @@ pub(super) struct Lanes {
     failed: Option<u64>,
 }
 
-impl Lanes {
-    /// Returns empty lanes for a keyspace with this number of ranges.
+impl RangeQueues {
+    /// Returns empty queues for a keyspace with this number of ranges.
     pub(super) fn new(ranges: usize) -> Self {
         Self { writers: (BUSY_BATCHES / ranges.max(1)).max(1), ..Self::default() }
     }
 
     /// Adds a record of `range`. Returns whether it is the first one of that range.
     pub(super) fn push(&mut self, range: RangeId, line: u64, record: Record) -> bool {
-        let known = self.lanes.len();
-        let lane = self.lanes.entry(range).or_default();
-        lane.amount.add(&record);
+        let known = self.queues.len();
+        let queue = self.queues.entry(range).or_default();
+        queue.amount.add(&record);
         self.buffered.add(&record);
-        lane.records.push_back((line, record));
-        if lane.mark_due_if_ready(self.writers) {
+        queue.records.push_back((line, record));
+        if queue.mark_due_if_ready(self.writers) {
             self.due.push_back(range);
         }
-        self.lanes.len() > known
+        self.queues.len() > known
     }
 
     /// Whether a batch must be sent before more records are added.
@@ -230,10 +230,10 @@ impl Lanes {
 
     /// Makes the records due that have waited since the last call.
     pub(super) fn tick(&mut self) {
-        for (range, lane) in &mut self.lanes {
-            let waited = std::mem::replace(&mut lane.waited, lane.records.len());
-            lane.overdue = lane.overdue.max(waited);
-            if lane.mark_due_if_ready(self.writers) {
+        for (range, queue) in &mut self.queues {
+            let waited = std::mem::replace(&mut queue.waited, queue.records.len());
+            queue.overdue = queue.overdue.max(waited);
+            if queue.mark_due_if_ready(self.writers) {
                 self.due.push_back(*range);
             }
         }
@@ -253,9 +253,9 @@ impl Lanes {
             return None;
         }
         let range = self.due.pop_front().or_else(|| self.early())?;
-        let lane = self.lanes.get_mut(&range)?;
-        let (writer, records, amount) = lane.take();
-        if lane.mark_due_if_ready(self.writers) {
+        let queue = self.queues.get_mut(&range)?;
+        let (writer, records, amount) = queue.take();
+        if queue.mark_due_if_ready(self.writers) {
             self.due.push_back(range);
         }
         self.buffered.subtract(amount);
@@ -265,14 +265,14 @@ impl Lanes {
         Some(Batch { range, writer, records })
     }
 
-    /// Returns the lane to send before its batch is full, if any.
+    /// Returns the queue to send before its batch is full, if any.
     fn early(&self) -> Option<RangeId> {
         if self.batches_in_flight + self.opening >= BUSY_BATCHES && !self.is_full() {
             return None;
         }
-        let has_enough = |lane: &Lane| lane.amount.reaches(ENOUGH_RECORDS, ENOUGH_BYTES);
-        let lanes = self.lanes.iter().filter(|(_, lane)| lane.is_idle() && has_enough(lane));
-        lanes.max_by_key(|(_, lane)| lane.amount.bytes).map(|(range, _)| *range)
+        let has_enough = |queue: &RangeQueue| queue.amount.reaches(ENOUGH_RECORDS, ENOUGH_BYTES);
+        let queues = self.queues.iter().filter(|(_, queue)| queue.is_idle() && has_enough(queue));
+        queues.max_by_key(|(_, queue)| queue.amount.bytes).map(|(range, _)| *range)
     }
 
     /// Halves the number of batches that may be in flight, because other clients share the rate
@@ -286,13 +286,13 @@ impl Lanes {
     /// neither written nor rejected.
     pub(super) fn ended(&mut self, range: RangeId, writer: usize, failed: Option<u64>) {
         self.failed = self.failed.into_iter().chain(failed).min();
-        if let Some(lane) = self.lanes.get_mut(&range)
-            && let Some(flight) = lane.flights.remove(&writer)
+        if let Some(queue) = self.queues.get_mut(&range)
+            && let Some(flight) = queue.flights.remove(&writer)
         {
             self.batches_in_flight -= 1;
             self.held_back = self.held_back.saturating_sub(1);
             self.in_flight.subtract(flight.amount);
-            if lane.mark_due_if_ready(self.writers) {
+            if queue.mark_due_if_ready(self.writers) {
                 self.due.push_back(range);
             }
         }
@@ -300,7 +300,7 @@ impl Lanes {
 
     /// Returns the number of leading lines that are all settled; `read` lines have been read.
     pub(super) fn settled(&self, read: u64) -> u64 {
-        let open = self.lanes.values().filter_map(Lane::first_line).chain(self.failed);
+        let open = self.queues.values().filter_map(RangeQueue::first_line).chain(self.failed);
         open.min().map_or(read, |line| line - 1)
     }
 }
@@ -321,41 +321,41 @@ mod tests {
         batch.records.iter().map(|(line, _)| *line).collect()
     }
 
-    fn end(lanes: &mut Lanes, batch: &Batch) {
-        lanes.ended(batch.range, batch.writer, None);
+    fn end(queues: &mut RangeQueues, batch: &Batch) {
+        queues.ended(batch.range, batch.writer, None);
     }
 
-    fn taken(lanes: &mut Lanes) -> Vec<Batch> {
-        std::iter::from_fn(|| lanes.take()).collect()
+    fn taken(queues: &mut RangeQueues) -> Vec<Batch> {
+        std::iter::from_fn(|| queues.take()).collect()
     }
 
     #[test]
     fn lines_of_one_key_are_written_one_after_another() {
-        let mut lanes = Lanes::new(1);
+        let mut queues = RangeQueues::new(1);
         for (line, key) in (1..).zip(["a", "b", "a", "c"]) {
-            lanes.push(RANGE, line, record(key));
+            queues.push(RANGE, line, record(key));
         }
-        lanes.complete();
-        let first = lanes.take().unwrap();
+        queues.complete();
+        let first = queues.take().unwrap();
         assert_eq!(lines(&first), [1, 2]);
-        assert!(lanes.take().is_none(), "two batches of a range may overtake each other");
-        end(&mut lanes, &first);
-        assert_eq!(lines(&lanes.take().unwrap()), [3, 4]);
+        assert!(queues.take().is_none(), "two batches of a range may overtake each other");
+        end(&mut queues, &first);
+        assert_eq!(lines(&queues.take().unwrap()), [3, 4]);
     }
 
     #[test]
     fn a_lone_range_gets_several_batches_at_once_but_never_a_key_or_a_writer_twice() {
         // Keys repeat within every batch, now and then between batches, or never.
         for (keys, most_wanted) in [(700, 1..=1), (3_000_000, 2..=4), (u64::MAX, 4..=4)] {
-            let mut lanes = Lanes::new(1);
+            let mut queues = RangeQueues::new(1);
             for line in 1..=20_000_u64 {
                 let key = position(&line.to_le_bytes()) % keys;
-                lanes.push(RANGE, line, record(&key.to_string()));
+                queues.push(RANGE, line, record(&key.to_string()));
             }
-            lanes.complete();
+            queues.complete();
             let (mut in_flight, mut sent, mut most) = (Vec::new(), Vec::new(), 0);
             loop {
-                let next = taken(&mut lanes);
+                let next = taken(&mut queues);
                 sent.extend(next.iter().flat_map(lines));
                 in_flight.extend(next);
                 most = most.max(in_flight.len());
@@ -365,9 +365,9 @@ mod tests {
                 let writers: HashSet<_> = in_flight.iter().map(|batch| batch.writer).collect();
                 assert_eq!(writers.len(), in_flight.len());
                 let Some(first) = records.map(|(line, _)| *line).min() else { break };
-                assert_eq!(lanes.settled(20_000), first - 1);
+                assert_eq!(queues.settled(20_000), first - 1);
                 let any = position(&sent.len().to_le_bytes()) as usize % in_flight.len();
-                end(&mut lanes, &in_flight.swap_remove(any));
+                end(&mut queues, &in_flight.swap_remove(any));
             }
             assert!(sent.into_iter().eq(1..=20_000));
             assert!(most_wanted.contains(&most), "{most} batches at once with {keys} keys");
@@ -377,74 +377,74 @@ mod tests {
     #[test]
     fn further_writers_add_no_bytes_to_what_a_range_may_have_in_flight() {
         for (bytes, batches) in [(200, 4), (400, 2), (1_100, 1)] {
-            let (mut lanes, value) = (Lanes::new(1), Bytes::from(vec![0; bytes]));
+            let (mut queues, value) = (RangeQueues::new(1), Bytes::from(vec![0; bytes]));
             for line in 1..=5_000 {
-                lanes.push(
+                queues.push(
                     RANGE,
                     line,
                     Record { value: value.clone(), ..record(&line.to_string()) },
                 );
             }
-            assert_eq!(taken(&mut lanes).len(), batches, "values of {bytes} bytes");
-            assert!(lanes.in_flight.bytes <= BATCH_BYTES + 2 * bytes);
+            assert_eq!(taken(&mut queues).len(), batches, "values of {bytes} bytes");
+            assert!(queues.in_flight.bytes <= BATCH_BYTES + 2 * bytes);
         }
     }
 
     #[test]
     fn a_batch_waits_until_its_range_has_enough_records_but_not_for_ever() {
-        let mut lanes = Lanes::new(1);
+        let mut queues = RangeQueues::new(1);
         let mut all = (1..).map(|line: u64| (line, record(&line.to_string())));
         for (line, record) in all.by_ref().take(ENOUGH_RECORDS - 1) {
-            lanes.push(RANGE, line, record);
+            queues.push(RANGE, line, record);
         }
-        lanes.tick();
-        assert!(lanes.take().is_none(), "the last record has just come");
-        lanes.tick();
-        let batch = lanes.take().unwrap();
+        queues.tick();
+        assert!(queues.take().is_none(), "the last record has just come");
+        queues.tick();
+        let batch = queues.take().unwrap();
         assert_eq!(batch.records.len(), ENOUGH_RECORDS - 1);
-        end(&mut lanes, &batch);
+        end(&mut queues, &batch);
         for (line, record) in all.take(ENOUGH_RECORDS) {
-            assert!(lanes.take().is_none());
-            lanes.push(RANGE, line, record);
+            assert!(queues.take().is_none());
+            queues.push(RANGE, line, record);
         }
-        assert_eq!(lanes.take().unwrap().records.len(), ENOUGH_RECORDS);
+        assert_eq!(queues.take().unwrap().records.len(), ENOUGH_RECORDS);
     }
 
     #[test]
     fn no_batch_goes_early_while_sessions_keep_the_nodes_busy() {
-        let mut lanes = Lanes { opening: BUSY_BATCHES, ..Lanes::new(1) };
+        let mut queues = RangeQueues { opening: BUSY_BATCHES, ..RangeQueues::new(1) };
         for line in 1..=ENOUGH_RECORDS as u64 {
-            lanes.push(RANGE, line, record(&line.to_string()));
+            queues.push(RANGE, line, record(&line.to_string()));
         }
-        assert!(lanes.take().is_none());
-        lanes.opening -= 1;
-        assert!(lanes.take().is_some());
+        assert!(queues.take().is_none());
+        queues.opening -= 1;
+        assert!(queues.take().is_some());
     }
 
     #[test]
     fn records_of_one_key_wait_for_each_other_but_not_for_more() {
-        let mut lanes = Lanes::new(1);
+        let mut queues = RangeQueues::new(1);
         for line in 1..=3 {
-            lanes.push(RANGE, line, record("a"));
+            queues.push(RANGE, line, record("a"));
         }
-        (0..2).for_each(|_| lanes.tick());
-        lanes.push(RANGE, 4, record("b"));
+        (0..2).for_each(|_| queues.tick());
+        queues.push(RANGE, 4, record("b"));
         for wanted in [vec![1], vec![2], vec![3, 4]] {
-            let batch = lanes.take().unwrap();
+            let batch = queues.take().unwrap();
             assert_eq!(lines(&batch), wanted);
-            end(&mut lanes, &batch);
+            end(&mut queues, &batch);
         }
     }
 
     /// Returns the number of batches of a load into `ranges` ranges that are slower than the file.
     fn batches(records: u64, ranges: u64) -> u64 {
-        let (mut lanes, mut count) = (Lanes::new(ranges as usize), 0);
+        let (mut queues, mut count) = (RangeQueues::new(ranges as usize), 0);
         let mut in_flight = VecDeque::new();
-        let mut end_one = |lanes: &mut Lanes| {
+        let mut end_one = |queues: &mut RangeQueues| {
             if let Some(batch) = in_flight.pop_front() {
-                end(lanes, &batch);
+                end(queues, &batch);
             }
-            while let Some(next) = lanes.take() {
+            while let Some(next) = queues.take() {
                 in_flight.push_back(next);
                 count += 1;
             }
@@ -452,17 +452,17 @@ mod tests {
         };
         for line in 1..=records {
             let key = line.to_string();
-            lanes.push(RangeId(position(key.as_bytes()) % ranges), line, record(&key));
+            queues.push(RangeId(position(key.as_bytes()) % ranges), line, record(&key));
             if line % 1_000 == 0 {
-                end_one(&mut lanes);
+                end_one(&mut queues);
             }
-            while lanes.is_full() {
-                assert!(end_one(&mut lanes), "nothing makes room");
+            while queues.is_full() {
+                assert!(end_one(&mut queues), "nothing makes room");
             }
         }
-        lanes.complete();
-        while end_one(&mut lanes) {}
-        assert_eq!(lanes.settled(records), records, "everything was sent");
+        queues.complete();
+        while end_one(&mut queues) {}
+        assert_eq!(queues.settled(records), records, "everything was sent");
         count
     }
 
@@ -503,65 +503,65 @@ mod tests {
 
     #[test]
     fn ranges_share_lanes_only_if_there_are_more_than_at_the_creation_of_a_keyspace() {
-        for (ranges, lanes) in [(8, 8), (256, 256), (4_096, LANES_MAX - 1)] {
+        for (ranges, queues) in [(8, 8), (256, 256), (4_096, QUEUES_MAX - 1)] {
             let spans = Span::split_ring(ranges);
             let map = map_of(&spans);
-            let last = |span: &Span| lane_of(&map, "k", span.end.wrapping_sub(1));
-            assert_eq!(spans.iter().map(last).collect::<HashSet<_>>().len(), lanes);
+            let last = |span: &Span| queue_of(&map, "k", span.end.wrapping_sub(1));
+            assert_eq!(spans.iter().map(last).collect::<HashSet<_>>().len(), queues);
         }
     }
 
     #[test]
     fn refused_batches_make_way_for_others_until_no_more_are_refused() {
         let ranges = 2 * BATCHES_IN_FLIGHT;
-        let mut lanes = Lanes::new(ranges);
+        let mut queues = RangeQueues::new(ranges);
         for line in 1..=ranges as u64 {
-            lanes.push(RangeId(line), line, record(&line.to_string()));
+            queues.push(RangeId(line), line, record(&line.to_string()));
         }
-        lanes.complete();
-        let first = taken(&mut lanes);
+        queues.complete();
+        let first = taken(&mut queues);
         assert_eq!(first.len(), BATCHES_IN_FLIGHT);
         for batch in &first {
-            end(&mut lanes, batch);
-            lanes.slow_down();
+            end(&mut queues, batch);
+            queues.slow_down();
         }
         for at_once in [1, 2, 4] {
-            let next = taken(&mut lanes);
+            let next = taken(&mut queues);
             assert_eq!(next.len(), at_once);
-            next.iter().for_each(|batch| end(&mut lanes, batch));
+            next.iter().for_each(|batch| end(&mut queues, batch));
         }
     }
 
     #[test]
     fn a_line_is_settled_only_when_all_before_it_are() {
-        let mut lanes = Lanes::new(2);
-        lanes.push(RANGE, 1, record("a"));
-        lanes.push(RangeId(2), 2, record("b"));
-        lanes.push(RANGE, 4, record("c"));
-        assert_eq!(lanes.settled(4), 0);
-        lanes.complete();
-        assert_eq!(taken(&mut lanes).len(), 2);
-        lanes.ended(RangeId(2), 0, None);
-        assert_eq!(lanes.settled(4), 0);
-        lanes.ended(RANGE, 0, Some(4));
-        assert_eq!(lanes.settled(4), 3, "line 3 was rejected, line 4 has failed");
+        let mut queues = RangeQueues::new(2);
+        queues.push(RANGE, 1, record("a"));
+        queues.push(RangeId(2), 2, record("b"));
+        queues.push(RANGE, 4, record("c"));
+        assert_eq!(queues.settled(4), 0);
+        queues.complete();
+        assert_eq!(taken(&mut queues).len(), 2);
+        queues.ended(RangeId(2), 0, None);
+        assert_eq!(queues.settled(4), 0);
+        queues.ended(RANGE, 0, Some(4));
+        assert_eq!(queues.settled(4), 3, "line 3 was rejected, line 4 has failed");
     }
 
     #[test]
     fn what_waits_and_what_is_in_flight_are_bounded() {
-        let mut lanes = Lanes::new(4);
+        let mut queues = RangeQueues::new(4);
         let value = Bytes::from(vec![0; 8 << 20]);
         for line in 1..=4 {
-            assert!(!lanes.is_full());
+            assert!(!queues.is_full());
             let key = line.to_string().into();
             let record = Record { key, value: value.clone(), ..Record::default() };
-            lanes.push(RangeId(line), line, record);
+            queues.push(RangeId(line), line, record);
         }
-        assert!(lanes.is_full());
-        let batch = lanes.take().unwrap();
-        assert!(!lanes.is_full());
-        assert!(lanes.take().is_none(), "enough is in flight");
-        end(&mut lanes, &batch);
-        assert!(lanes.take().is_some());
+        assert!(queues.is_full());
+        let batch = queues.take().unwrap();
+        assert!(!queues.is_full());
+        assert!(queues.take().is_none(), "enough is in flight");
+        end(&mut queues, &batch);
+        assert!(queues.take().is_some());
     }
 }
