@@ -11,15 +11,15 @@ use crate::limits::Usage;
 use crate::retry::{RETRY_LIMIT, with_retries};
 use crate::{Error, Etcd, Result};
 
-/// The two sides of a comparison.
-pub struct Sides<'a, E, D> {
+/// The two sides of a comparison: etcd and the copy.
+pub struct Comparator<'a, E, D> {
     pub etcd: &'a E,
     /// The client of Holdfast, and the keyspace that is the copy.
     pub destination: &'a D,
     pub keyspace_ref: KeyspaceRef,
 }
 
-impl<E: Etcd, D: Destination> Sides<'_, E, D> {
+impl<E: Etcd, D: Destination> Comparator<'_, E, D> {
     /// Compares all keys, and returns their number and size.
     ///
     /// The pages of the copy determine the intervals that are requested from etcd, because etcd

@@ -6,11 +6,11 @@
 //! of etcd's data, with a compare-and-swap on that cursor.
 //!
 //! Filling needs an unused keyspace. So one that is empty but has revisions, or whose copy must
-//! start over, is *exchanged* for a new one. A suspended keyspace `migration-<hash>-<ID>` is
-//! created with the same settings, unless a crash has left an unused one. The request
-//! `ReplaceKeyspace` with `discard_id` then swaps the names and starts to drop the old keyspace, in
-//! one transaction. `holdfast etcd abort` does the same, and resumes the new keyspace only if the
-//! copy was imported from a snapshot file.
+//! start over, is *recreated*. A suspended keyspace `migration-<hash>-<ID>` is created with the
+//! same settings, unless a crash has left an unused one. The request `ReplaceKeyspace` with
+//! `discard_id` then swaps the names and starts to drop the old keyspace, in one transaction.
+//! `holdfast etcd abort` does the same, and resumes the new keyspace only if the copy was imported
+//! from a snapshot file.
 //!
 //! Suspension is recorded twice: in the range, and as a flag (the *mark*) in the cluster map (the
 //! list of keyspaces). Backups leave out a marked keyspace. The request `Backup.Suspend` sets the
@@ -18,7 +18,7 @@
 //! first, so no keyspace serves clients while backups leave it out.
 //!
 //! `Destination` is the client of the cluster. `probe` reads the status of the range, a
-//! `FillResponse`. `Error::Overtaken` means that another process has changed the copy.
+//! `FillResponse`. `Error::TakenOver` means that another process has changed the copy.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ use holdfast_client::Error as ClusterError;
 use holdfast_runtime::timeout;
 use holdfast_wire::v1::{self, FillResponse, ImportRequest};
 
-use crate::cursor::{Cursor, Origin, Stage};
+use crate::cursor::{CopySource, Cursor, Stage};
 use crate::destination::{self, Destination, KeyspaceRef, Pages};
 use crate::retry::{RETRY_LIMIT, with_retries};
 use crate::{Error, Result};
@@ -55,15 +55,15 @@ pub enum Existing {
 }
 
 /// The state of the keyspace.
-pub enum State<'a, D> {
+pub enum KeyspaceState<'a, D> {
     Missing,
     /// It has no cursor of a migration. The response has the status of its range.
-    Other(KeyspaceRef, FillResponse),
-    Copy(Copy<'a, D>),
+    NoCursor(KeyspaceRef, FillResponse),
+    Copy(KeyspaceCopy<'a, D>),
 }
 
 /// A keyspace with the cursor of a migration.
-pub struct Copy<'a, D> {
+pub struct KeyspaceCopy<'a, D> {
     /// The client of the Holdfast cluster.
     pub destination: &'a D,
     pub keyspace_ref: KeyspaceRef,
@@ -75,34 +75,36 @@ pub struct Copy<'a, D> {
 /// # Errors
 /// A request fails, or the keyspace is not an etcd keyspace.
 pub async fn existing(destination: &impl Destination) -> Result<Existing> {
-    State::of(destination).await?.existing(destination).await
+    KeyspaceState::of(destination).await?.existing(destination).await
 }
 
-impl<'a, D: Destination> State<'a, D> {
+impl<'a, D: Destination> KeyspaceState<'a, D> {
     pub async fn of(destination: &'a D) -> Result<Self> {
         let Some(mut keyspace_ref) = destination.find().await? else { return Ok(Self::Missing) };
         for _ in 0..SWAPS_MAX {
             let error = match probe(destination, &keyspace_ref).await {
                 Ok(status) => {
                     return Ok(match Cursor::decode(&status.cursor) {
-                        Some(cursor) => Self::Copy(Copy { destination, keyspace_ref, cursor }),
-                        None => Self::Other(keyspace_ref, status),
+                        Some(cursor) => {
+                            Self::Copy(KeyspaceCopy { destination, keyspace_ref, cursor })
+                        }
+                        None => Self::NoCursor(keyspace_ref, status),
                     });
                 }
                 Err(error) if error.is_transient() => return Err(error),
                 Err(error) => error,
             };
-            // Another process may have exchanged the keyspace.
+            // Another process may have recreated the keyspace.
             let is_other = |now: &KeyspaceRef| now.keyspace.id != keyspace_ref.keyspace.id;
             keyspace_ref = destination.find().await?.filter(is_other).ok_or(error)?;
         }
-        Err(Error::Overtaken)
+        Err(Error::TakenOver)
     }
 
     pub fn settings(&self) -> v1::Keyspace {
         match self {
             Self::Missing => v1::Keyspace::default(),
-            Self::Other(keyspace_ref, _) | Self::Copy(Copy { keyspace_ref, .. }) => {
+            Self::NoCursor(keyspace_ref, _) | Self::Copy(KeyspaceCopy { keyspace_ref, .. }) => {
                 keyspace_ref.keyspace.clone()
             }
         }
@@ -114,7 +116,7 @@ impl<'a, D: Destination> State<'a, D> {
         let (keyspace_ref, status) = match self {
             Self::Missing => return Ok(Existing::None),
             Self::Copy(_) => return Ok(Existing::Copy),
-            Self::Other(keyspace_ref, status) => (keyspace_ref, status),
+            Self::NoCursor(keyspace_ref, status) => (keyspace_ref, status),
         };
         // A cursor that no migration wrote belongs to a restore from a backup.
         if !status.cursor.is_empty() {
@@ -131,9 +133,9 @@ impl<'a, D: Destination> State<'a, D> {
         found.map(|_| Existing::Data)
     }
 
-    /// Returns the keyspace if it is suspended and has never been used, as after an exchange.
+    /// Returns the keyspace if it is suspended and has never been used, as after it was recreated.
     pub async fn unused(&self, destination: &D) -> Result<Option<KeyspaceRef>> {
-        let Self::Other(keyspace_ref, status) = self else { return Ok(None) };
+        let Self::NoCursor(keyspace_ref, status) = self else { return Ok(None) };
         // Only a keyspace that has been renamed has an `original_name`.
         let is_new = revision_of(status) <= 1 && keyspace_ref.keyspace.original_name.is_empty();
         let is_unused =
@@ -148,30 +150,32 @@ impl<'a, D: Destination> State<'a, D> {
             Self::Copy(_) => {
                 "has an unfinished migration; complete it, or run `holdfast etcd abort`"
             }
-            Self::Other(_, status) if !status.cursor.is_empty() => {
+            Self::NoCursor(_, status) if !status.cursor.is_empty() => {
                 "belongs to a restore; use `holdfast restore` or `holdfast keyspace replace`"
             }
-            Self::Other(keyspace_ref, status)
+            Self::NoCursor(keyspace_ref, status)
                 if may_be_recreated(keyspace_ref, status)
                     && self.existing(destination).await? == Existing::Empty =>
             {
                 "has lost its data in a recovery, and awaits its restore; complete `holdfast \
                  cluster recover`"
             }
-            Self::Other(keyspace_ref, status) => return Ok((keyspace_ref.clone(), status.clone())),
+            Self::NoCursor(keyspace_ref, status) => {
+                return Ok((keyspace_ref.clone(), status.clone()));
+            }
         };
         Err(Error::Invalid(format!("keyspace {:?} {problem}", destination.name())))
     }
 
     /// Refuses a keyspace that has data, or a copy of another source than `origin`.
-    pub async fn admit(&self, destination: &D, origin: Origin) -> Result<Existing> {
+    pub async fn check_usable(&self, destination: &D, origin: CopySource) -> Result<Existing> {
         if let Self::Copy(copy) = self {
             copy.check_origin(origin)?;
         }
         let is_exported = |status: &FillResponse| status.suspended && status.cursor.is_empty();
         match self.existing(destination).await? {
             Existing::Data => Err(match self {
-                Self::Other(_, status) if is_exported(status) => left_behind(destination.name()),
+                Self::NoCursor(_, status) if is_exported(status) => left_behind(destination.name()),
                 _ => not_empty(destination.name()),
             }),
             existing => Ok(existing),
@@ -179,45 +183,47 @@ impl<'a, D: Destination> State<'a, D> {
     }
 
     /// Returns an unused, suspended keyspace with the cursor `first`. Any copy is discarded.
-    pub async fn start(self, destination: &'a D, first: Cursor) -> Result<Copy<'a, D>> {
+    pub async fn start(self, destination: &'a D, first: Cursor) -> Result<KeyspaceCopy<'a, D>> {
         match self {
             Self::Missing => match destination.create(&v1::Keyspace::default(), true).await {
                 Err(Error::Cluster(ClusterError::AlreadyExists(_))) => {
-                    return Err(Error::Overtaken);
+                    return Err(Error::TakenOver);
                 }
                 created => created?,
             },
             Self::Copy(mut copy) => {
                 // The cursor changes first, so that no process resumes the copy meanwhile.
                 copy.set(Cursor { owner: first.owner, ..copy.cursor.at(Stage::Discarded) }).await?;
-                copy.exchange().await?;
+                copy.recreate().await?;
             }
-            Self::Other(keyspace_ref, before) => {
+            Self::NoCursor(keyspace_ref, before) => {
                 let (copy, is_used) =
-                    occupy(destination, keyspace_ref, before.suspended, &first).await?;
+                    store_first_cursor(destination, keyspace_ref, before.suspended, &first).await?;
                 if !is_used {
                     return Ok(copy);
                 }
-                copy.exchange().await?;
+                copy.recreate().await?;
             }
         }
-        let keyspace_ref = destination.find().await?.ok_or(Error::Overtaken)?;
-        match occupy(destination, keyspace_ref, true, &first).await? {
+        let keyspace_ref = destination.find().await?.ok_or(Error::TakenOver)?;
+        match store_first_cursor(destination, keyspace_ref, true, &first).await? {
             (copy, false) => Ok(copy),
-            (_, true) => Err(Error::Overtaken),
+            (_, true) => Err(Error::TakenOver),
         }
     }
 }
 
-impl<D: Destination> Copy<'_, D> {
-    pub fn check_origin(&self, origin: Origin) -> Result<()> {
+impl<D: Destination> KeyspaceCopy<'_, D> {
+    pub fn check_origin(&self, origin: CopySource) -> Result<()> {
         let source = match (self.cursor.origin, origin) {
             (stored, given) if stored == given || self.cursor.stage == Stage::Discarded => {
                 return Ok(());
             }
-            (Origin::File(_), Origin::File(_)) => "another file or with other options".to_owned(),
-            (Origin::File(_), Origin::Etcd(_)) => "a file".to_owned(),
-            (Origin::Etcd(id), _) => format!("another source, etcd cluster {id:x}"),
+            (CopySource::File(_), CopySource::File(_)) => {
+                "another file or with other options".to_owned()
+            }
+            (CopySource::File(_), CopySource::Etcd(_)) => "a file".to_owned(),
+            (CopySource::Etcd(id), _) => format!("another source, etcd cluster {id:x}"),
         };
         Err(Error::Invalid(format!(
             "keyspace {:?} has an unfinished migration from {source}; complete that one, or \
@@ -229,7 +235,7 @@ impl<D: Destination> Copy<'_, D> {
     /// Stores the records of `request` together with the cursor `next`.
     ///
     /// # Errors
-    /// [`Error::Overtaken`] if another process has changed the cursor. After any error but a
+    /// [`Error::TakenOver`] if another process has changed the cursor. After any error but a
     /// refusal, the state must be read again.
     pub async fn store(&mut self, next: Cursor, request: ImportRequest) -> Result<()> {
         let next = Cursor { sequence: self.cursor.sequence + 1, ..next };
@@ -256,21 +262,21 @@ impl<D: Destination> Copy<'_, D> {
     /// Changes the state although another process may be adding to the copy.
     ///
     /// # Errors
-    /// [`Error::Overtaken`] if `change` returns `None`, or the keyspace is no longer a copy.
+    /// [`Error::TakenOver`] if `change` returns `None`, or the keyspace is no longer a copy.
     pub async fn update(&mut self, change: impl Fn(&Cursor) -> Option<Cursor>) -> Result<()> {
         for _ in 0..SWAPS_MAX {
             let status = probe(self.destination, &self.keyspace_ref).await?;
-            self.cursor = Cursor::decode(&status.cursor).ok_or(Error::Overtaken)?;
-            match self.set(change(&self.cursor).ok_or(Error::Overtaken)?).await {
-                Err(Error::Overtaken) => {}
+            self.cursor = Cursor::decode(&status.cursor).ok_or(Error::TakenOver)?;
+            match self.set(change(&self.cursor).ok_or(Error::TakenOver)?).await {
+                Err(Error::TakenOver) => {}
                 result => return result,
             }
         }
-        Err(Error::Overtaken)
+        Err(Error::TakenOver)
     }
 
     /// Replaces a discarded copy with an unused, suspended keyspace.
-    pub async fn exchange(&self) -> Result<()> {
+    pub async fn recreate(&self) -> Result<()> {
         assert_eq!(self.cursor.stage, Stage::Discarded);
         let Self { destination, keyspace_ref, .. } = self;
         // This restores the mark of the keyspace if a resume has failed after clearing it.
@@ -278,9 +284,9 @@ impl<D: Destination> Copy<'_, D> {
             with_retries(RETRY_LIMIT, async || destination.suspend(keyspace_ref).await).await?;
         if status.cursor.is_empty() {
             with_retries(RETRY_LIMIT, async || destination.resume(keyspace_ref).await).await?;
-            return Err(Error::Overtaken);
+            return Err(Error::TakenOver);
         }
-        destination.exchange(keyspace_ref).await
+        destination.recreate(keyspace_ref).await
     }
 
     /// Puts the keyspace into service. `command` is the one that can complete the step. No attempt
@@ -289,7 +295,7 @@ impl<D: Destination> Copy<'_, D> {
         let attempt = async || {
             let status = self.destination.import(probe_of(&self.keyspace_ref)).await?;
             if status.suspended && status.cursor != self.cursor.encode() {
-                return Err(Error::Overtaken);
+                return Err(Error::TakenOver);
             }
             self.destination.resume(&self.keyspace_ref).await
         };
@@ -334,22 +340,22 @@ pub fn revision_of(status: &FillResponse) -> u64 {
 
 /// Suspends an empty keyspace and gives it a cursor. Also returns whether it has revisions of its
 /// own, in which case it is marked as discarded.
-pub async fn occupy<'a, D: Destination>(
+pub async fn store_first_cursor<'a, D: Destination>(
     destination: &'a D,
     keyspace_ref: KeyspaceRef,
     was_suspended: bool,
     first: &Cursor,
-) -> Result<(Copy<'a, D>, bool)> {
+) -> Result<(KeyspaceCopy<'a, D>, bool)> {
     let suspend = async || {
         // Another process may have put the keyspace into service since the caller saw it.
         if was_suspended && !destination.import(probe_of(&keyspace_ref)).await?.suspended {
-            return Err(Error::Overtaken);
+            return Err(Error::TakenOver);
         }
         destination.suspend(&keyspace_ref).await
     };
     let status = with_retries(RETRY_LIMIT, async || with_attempt_timeout(suspend()).await).await?;
     if !status.cursor.is_empty() {
-        return Err(Error::Overtaken);
+        return Err(Error::TakenOver);
     }
     if !status.empty {
         if !was_suspended {
@@ -360,7 +366,7 @@ pub async fn occupy<'a, D: Destination>(
     let is_used = revision_of(&status) > 1;
     let cursor = first.at(if is_used { Stage::Discarded } else { first.stage });
     swap(destination, &keyspace_ref, Bytes::new(), &cursor, ImportRequest::default()).await?;
-    Ok((Copy { destination, keyspace_ref, cursor }, is_used))
+    Ok((KeyspaceCopy { destination, keyspace_ref, cursor }, is_used))
 }
 
 async fn swap(
@@ -374,7 +380,7 @@ async fn swap(
     let request = ImportRequest { range_id: keyspace_ref.range_id, after, cursor, ..request };
     let status =
         with_retries(RETRY_LIMIT, async || destination.import(request.clone()).await).await?;
-    if status.cursor == request.cursor { Ok(()) } else { Err(Error::Overtaken) }
+    if status.cursor == request.cursor { Ok(()) } else { Err(Error::TakenOver) }
 }
 
 /// Returns the status of the range.

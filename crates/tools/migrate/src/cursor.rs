@@ -13,7 +13,7 @@
 //!           its fingerprint or cluster ID           8 bytes
 //! stage     see `Stage`                             1 byte
 //! role      1 if the owner is a cut-over            1 byte
-//! owner, revision, position, check, alarm           8 bytes each
+//! owner, revision, position, digest, alarm          8 bytes each
 //! members   client URLs, separated by newlines      the rest
 //!           then "peer URL" for each peer URL       from cluster version 6 on
 //! ```
@@ -34,7 +34,7 @@ pub const NO_OWNER: u64 = 0;
 
 /// The source of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum CopySource {
     /// A snapshot file whose data has this hash.
     File(u64),
     /// The etcd cluster with this ID.
@@ -62,7 +62,7 @@ pub enum Stage {
 pub struct Cursor {
     /// The number of imports, which makes each cursor higher than the previous one.
     pub sequence: u64,
-    pub origin: Origin,
+    pub origin: CopySource,
     pub stage: Stage,
     /// Whether the owner is a `cut-over` command.
     pub is_cut_over: bool,
@@ -77,7 +77,7 @@ pub struct Cursor {
     /// the copy acknowledges lease renewals, while it waits for etcd to exit.
     pub position: u64,
     /// The digest of the puts of `revision`, or 0 if there are none or they are unknown.
-    pub check: u64,
+    pub digest: u64,
     /// The member ID under which etcd's alarm was raised, which identifies the cut-over; from
     /// [`Stage::Switching`] on.
     pub alarm: u64,
@@ -88,7 +88,7 @@ pub struct Cursor {
 }
 
 impl Cursor {
-    pub fn new(origin: Origin, owner: u64, is_cut_over: bool) -> Self {
+    pub fn new(origin: CopySource, owner: u64, is_cut_over: bool) -> Self {
         Self {
             sequence: 0,
             origin,
@@ -97,7 +97,7 @@ impl Cursor {
             owner,
             revision: 0,
             position: 0,
-            check: 0,
+            digest: 0,
             alarm: 0,
             members: Vec::new(),
             peers: Vec::new(),
@@ -127,14 +127,14 @@ impl Cursor {
         let mut bytes = MAGIC.to_vec();
         bytes.put_u64(self.sequence);
         let (kind, id) = match self.origin {
-            Origin::File(fingerprint) => (0, fingerprint),
-            Origin::Etcd(cluster_id) => (1, cluster_id),
+            CopySource::File(fingerprint) => (0, fingerprint),
+            CopySource::Etcd(cluster_id) => (1, cluster_id),
         };
         bytes.put_u8(kind);
         bytes.put_u64(id);
         bytes.put_u8(self.stage as u8);
         bytes.put_u8(self.is_cut_over.into());
-        for number in [self.owner, self.revision, self.position, self.check, self.alarm] {
+        for number in [self.owner, self.revision, self.position, self.digest, self.alarm] {
             bytes.put_u64(number);
         }
         bytes.put_slice(self.members.join("\n").as_bytes());
@@ -150,8 +150,8 @@ impl Cursor {
         let mut rest = bytes.strip_prefix(MAGIC)?;
         let sequence = rest.try_get_u64().ok()?;
         let origin = match (rest.try_get_u8().ok()?, rest.try_get_u64().ok()?) {
-            (0, fingerprint) => Origin::File(fingerprint),
-            (1, cluster_id) => Origin::Etcd(cluster_id),
+            (0, fingerprint) => CopySource::File(fingerprint),
+            (1, cluster_id) => CopySource::Etcd(cluster_id),
             _ => return None,
         };
         let stages = [Loading, Following, Switching, Switched, Discarded, Verified];
@@ -164,7 +164,7 @@ impl Cursor {
             owner: rest.try_get_u64().ok()?,
             revision: rest.try_get_u64().ok()?,
             position: rest.try_get_u64().ok()?,
-            check: rest.try_get_u64().ok()?,
+            digest: rest.try_get_u64().ok()?,
             alarm: rest.try_get_u64().ok()?,
             members: lines(rest)?.filter(|line| !line.starts_with(PEER)).map(Into::into).collect(),
             peers: lines(rest)?.filter_map(|line| Some(line.strip_prefix(PEER)?.into())).collect(),
@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn server_confirms_renewals_only_after_the_switch() {
-        let cursor = Cursor { position: 77, ..Cursor::new(Origin::Etcd(7), 9, true) };
+        let cursor = Cursor { position: 77, ..Cursor::new(CopySource::Etcd(7), 9, true) };
         let until = |stage| Switch::of(&cursor.at(stage).encode()).map(|one| one.renews_until_ms);
         let stages = [Stage::Following, Stage::Switching, Stage::Switched, Stage::Discarded];
         assert_eq!(stages.map(until), [None, Some(0), Some(77), None]);
@@ -189,18 +189,18 @@ mod tests {
     #[test]
     fn cursor_survives_encoding_and_ascends_with_its_sequence() {
         let members = vec!["http://a:1".to_owned(), "https://b:2".to_owned()];
-        let first = Cursor::new(Origin::Etcd(7), 9, true).at(Stage::Switching);
+        let first = Cursor::new(CopySource::Etcd(7), 9, true).at(Stage::Switching);
         let first = Cursor {
             sequence: 255,
             revision: 1,
             position: 2,
-            check: 3,
+            digest: 3,
             alarm: 4,
             members,
             peers: vec!["http://a:3".to_owned()],
             ..first
         };
-        let second = Cursor { sequence: 256, ..Cursor::new(Origin::File(0), NO_OWNER, false) };
+        let second = Cursor { sequence: 256, ..Cursor::new(CopySource::File(0), NO_OWNER, false) };
         assert!(first.encode() < second.encode());
         for cursor in [first, second.clone()] {
             assert_eq!(Cursor::decode(&cursor.encode()), Some(cursor));

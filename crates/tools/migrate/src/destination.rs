@@ -20,7 +20,7 @@ use holdfast_wire::v1::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::copy::State;
+use crate::copy::KeyspaceState;
 use crate::retry::{RETRY_LIMIT, with_retries};
 use crate::{Error, Result};
 
@@ -44,7 +44,7 @@ pub struct KeyspaceRef {
 
 /// The properties of the cluster that a migration depends on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ClusterFacts {
+pub struct ClusterInfo {
     pub id: Bytes,
     /// Whether authentication is enabled for the cluster.
     pub has_users: bool,
@@ -53,14 +53,14 @@ pub struct ClusterFacts {
 /// The ways in which clients reach the keyspace of a *tenant* (an etcd keyspace with its own CA),
 /// besides a port of its own.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tenancy {
+pub struct TenantEndpoints {
     /// The server names that select the tenant, each with an optional port.
     pub server_names: Vec<String>,
     /// The client ports of the nodes, which all tenants share.
     pub shared_ports: Vec<String>,
 }
 
-/// The requests about one keyspace name. All but `create` and `exchange` are safe to repeat.
+/// The requests about one keyspace name. All but `create` and `recreate` are safe to repeat.
 ///
 /// # Errors
 /// Every method returns [`Error::Cluster`] if its request fails.
@@ -72,11 +72,11 @@ pub trait Destination {
     /// Creates an etcd keyspace with the settings of `like`.
     async fn create(&self, like: &v1::Keyspace, is_suspended: bool) -> Result<()>;
     /// Replaces the keyspace, which the cluster map must list as suspended, with an unused,
-    /// suspended one that has the same settings. Returns [`Error::Overtaken`] if the name has
+    /// suspended one that has the same settings. Returns [`Error::TakenOver`] if the name has
     /// another keyspace.
-    async fn exchange(&self, keyspace_ref: &KeyspaceRef) -> Result<()>;
+    async fn recreate(&self, keyspace_ref: &KeyspaceRef) -> Result<()>;
     /// Returns the properties of the cluster.
-    async fn cluster(&self) -> Result<ClusterFacts>;
+    async fn cluster(&self) -> Result<ClusterInfo>;
     /// Makes the keyspace reject clients. Like the next three, it returns the status of the range.
     async fn suspend(&self, keyspace_ref: &KeyspaceRef) -> Result<FillResponse>;
     /// Makes the keyspace serve clients.
@@ -90,7 +90,7 @@ pub trait Destination {
     async fn read(&self, request: BackupReadRequest) -> Result<BackupReadResponse>;
     /// Sets a mark named `holder` that keeps the current revision readable, and returns that
     /// revision.
-    async fn keep(&self, holder: &str) -> Result<u64>;
+    async fn retain_revision(&self, holder: &str) -> Result<u64>;
     /// Releases the mark named `holder`.
     async fn release(&self, holder: &str) -> Result<()>;
     /// Returns the free disk space of each node, if it is known. Returns [`Error::Invalid`] if the
@@ -101,7 +101,7 @@ pub trait Destination {
     /// Returns the client ports of each node that responds.
     async fn ports(&self) -> Result<Vec<Vec<v1::EtcdPort>>>;
     /// Returns the tenant of the keyspace, if it has one and the caller may list tenants.
-    async fn tenancy(&self) -> Result<Option<Tenancy>>;
+    async fn tenant_endpoints(&self) -> Result<Option<TenantEndpoints>>;
 }
 
 /// A keyspace name in a running cluster.
@@ -117,10 +117,10 @@ impl ClusterKeyspace {
         Self { backups, name: name.into() }
     }
 
-    /// Creates this keyspace as the successor of `like`, unless an interrupted exchange has.
-    async fn provide(&self, like: &v1::Keyspace) -> Result<KeyspaceRef> {
-        let state = State::of(self).await?;
-        if !matches!(state, State::Missing) {
+    /// Creates this keyspace as the successor of `like`, unless an interrupted `recreate` has.
+    async fn create_successor(&self, like: &v1::Keyspace) -> Result<KeyspaceRef> {
+        let state = KeyspaceState::of(self).await?;
+        if !matches!(state, KeyspaceState::Missing) {
             let Some(keyspace_ref) = state.unused(self).await? else {
                 return Err(Error::Invalid(format!(
                     "the migration needs the name {:?} for a temporary keyspace, but a keyspace \
@@ -134,7 +134,7 @@ impl ClusterKeyspace {
             self.delete(&keyspace_ref).await?;
         }
         self.create(like, true).await?;
-        self.find().await?.ok_or(Error::Overtaken)
+        self.find().await?.ok_or(Error::TakenOver)
     }
 
     async fn delete(&self, keyspace_ref: &KeyspaceRef) -> Result<()> {
@@ -184,15 +184,16 @@ impl Destination for ClusterKeyspace {
         Ok(())
     }
 
-    async fn exchange(&self, keyspace_ref: &KeyspaceRef) -> Result<()> {
+    async fn recreate(&self, keyspace_ref: &KeyspaceRef) -> Result<()> {
         let discard_id = keyspace_ref.keyspace.id;
         let is_current = |now: &KeyspaceRef| now.keyspace.id == discard_id;
         // The settings may have been altered while the copy was filled.
-        let settings = self.find().await?.filter(is_current).ok_or(Error::Overtaken)?.keyspace;
-        // The old keyspace has this name until it is gone, so the next exchange needs another one.
+        let settings = self.find().await?.filter(is_current).ok_or(Error::TakenOver)?.keyspace;
+        // The old keyspace has this name until it is gone, so the next `recreate` needs another
+        // one.
         let with = format!("migration-{:016x}-{discard_id}", xxh3_64(self.name.as_bytes()));
         let spare = Self::new(self.backups.clone(), with.clone());
-        let successor = spare.provide(&settings).await?;
+        let successor = spare.create_successor(&settings).await?;
         let (name, with_id) = (self.name.clone(), successor.keyspace.id);
         let request =
             v1::ReplaceKeyspaceRequest { name, with, with_id, discard_id, ..<_>::default() };
@@ -200,15 +201,15 @@ impl Destination for ClusterKeyspace {
         match self.find().await.ok().flatten().map(|now| now.keyspace.id) {
             Some(id) if id == with_id => Ok(()),
             Some(id) if id != discard_id => {
-                spare.delete(&successor).await.and(Err(Error::Overtaken))
+                spare.delete(&successor).await.and(Err(Error::TakenOver))
             }
             _ => Err(error.into()),
         }
     }
 
-    async fn cluster(&self) -> Result<ClusterFacts> {
+    async fn cluster(&self) -> Result<ClusterInfo> {
         let map = self.backups.current_map().await?;
-        Ok(ClusterFacts { id: map.cluster_id, has_users: map.has_users })
+        Ok(ClusterInfo { id: map.cluster_id, has_users: map.has_users })
     }
 
     async fn suspend(&self, keyspace_ref: &KeyspaceRef) -> Result<FillResponse> {
@@ -234,7 +235,7 @@ impl Destination for ClusterKeyspace {
         Ok(self.backups.read(request).await?)
     }
 
-    async fn keep(&self, holder: &str) -> Result<u64> {
+    async fn retain_revision(&self, holder: &str) -> Result<u64> {
         let request = v1::CutRequest {
             keyspaces: vec![self.name.clone()],
             holder: holder.to_owned(),
@@ -280,7 +281,7 @@ impl Destination for ClusterKeyspace {
         Ok(statuses.into_iter().flatten().flatten().map(|status| status.etcd_ports).collect())
     }
 
-    async fn tenancy(&self) -> Result<Option<Tenancy>> {
+    async fn tenant_endpoints(&self) -> Result<Option<TenantEndpoints>> {
         let tenants = match self.backups.tenants().await {
             Err(holdfast_client::Error::PermissionDenied(_)) => return Ok(None),
             tenants => tenants?,
@@ -289,7 +290,7 @@ impl Destination for ClusterKeyspace {
         let Some(v1::Tenant { server_names, .. }) = found else { return Ok(None) };
         let nodes = self.backups.current_map().await?.nodes;
         let shared_ports = nodes.into_iter().map(|node| node.client_address).collect();
-        Ok(Some(Tenancy { server_names, shared_ports }))
+        Ok(Some(TenantEndpoints { server_names, shared_ports }))
     }
 }
 

@@ -36,7 +36,7 @@ pub enum Error {
     Gap(String),
     /// Another process has changed the copy.
     #[error("another `holdfast etcd` command has taken over the keyspace")]
-    Overtaken,
+    TakenOver,
     /// The copy differs from its source.
     #[error("{0}; run `holdfast etcd abort` to discard the copy, then start again")]
     Mismatch(String),
@@ -98,7 +98,7 @@ impl Error {
         }
     }
 
-    pub(crate) fn leaving(self, state: impl Into<String>) -> Self {
+    pub(crate) fn with_state(self, state: impl Into<String>) -> Self {
         Self::Stopped { state: state.into(), cause: Box::new(self) }
     }
 }

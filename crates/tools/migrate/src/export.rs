@@ -4,7 +4,7 @@
 //! the values are read once into a spool file, and fetched from there.
 //!
 //! The `source` is the Holdfast keyspace, behind the trait `Destination` that migrations also use.
-//! It has one *range* (shard), whose status `probe` reads. `Error::Overtaken` means that another
+//! It has one *range* (shard), whose status `probe` reads. `Error::TakenOver` means that another
 //! process has changed the keyspace.
 
 use std::io::{BufWriter, Read, Seek, SeekFrom, Write};
@@ -15,7 +15,7 @@ use holdfast_etcdfile::{Batch, Index, Step as WriteStep, Wanted};
 use holdfast_runtime::yield_now;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::copy::{State, probe, revision_of};
+use crate::copy::{KeyspaceState, probe, revision_of};
 use crate::destination::{self, Destination, KeyspaceRef, Pages};
 use crate::retry::{RETRY_LIMIT, with_retries};
 use crate::{Error, Observer, Result, Step};
@@ -66,7 +66,7 @@ pub async fn export<W: Write>(
 ) -> Result<Exported> {
     // Reads the keyspace's identity and its status `before` the export. This fails if the keyspace
     // is missing, or if a migration or a restore is still filling it.
-    let (keyspace_ref, before) = State::of(source).await?.complete(source).await?;
+    let (keyspace_ref, before) = KeyspaceState::of(source).await?.complete(source).await?;
     let is_suspended = options.suspend || before.suspended;
     let holder = format!("etcd-export-{:016x}", options.runner);
     // Fix the revision to export: either stop all writes, or make the range retain it for `holder`.
@@ -74,14 +74,14 @@ pub async fn export<W: Write>(
     let revision = if is_suspended {
         source.suspend(&keyspace_ref).await.map(|status| revision_of(&status))
     } else {
-        source.keep(&holder).await
+        source.retain_revision(&holder).await
     };
     let work = async {
         let exported = write(source, &keyspace_ref, revision?, &mut file, spool, observer).await?;
         if is_suspended {
             let now = probe(source, &keyspace_ref).await?;
             if !now.suspended || revision_of(&now) != exported.revision {
-                return Err(Error::Overtaken);
+                return Err(Error::TakenOver);
             }
         }
         commit(file)?;
@@ -96,7 +96,7 @@ pub async fn export<W: Write>(
     }
     match result {
         // If the keyspace is suspended again, that is the work of another command.
-        Err(Error::Overtaken) => Err(Error::Failed(
+        Err(Error::TakenOver) => Err(Error::Failed(
             "another command has resumed the keyspace during the export, so no file was written"
                 .into(),
         )),
@@ -109,7 +109,7 @@ pub async fn export<W: Write>(
 
 async fn undo(source: &impl Destination, keyspace_ref: &KeyspaceRef, cause: Error) -> Error {
     match with_retries(RETRY_LIMIT, async || source.resume(keyspace_ref).await).await {
-        Ok(_) => cause.leaving("the export has failed, and the keyspace serves clients again"),
+        Ok(_) => cause.with_state("the export has failed, and the keyspace serves clients again"),
         Err(error) => Error::Unknown(format!(
             "the export has failed ({cause}), and the keyspace may still be suspended ({error}); \
              run `holdfast etcd resume`"

@@ -11,13 +11,13 @@
 
 use holdfast_etcdfile::Snapshot;
 
-use crate::copy::{Copy, Existing, State, revision_of};
-use crate::cursor::{Cursor, Origin, Stage};
+use crate::copy::{Existing, KeyspaceCopy, KeyspaceState, revision_of};
+use crate::cursor::{CopySource, Cursor, Stage};
 use crate::destination::Destination;
 use crate::limits::check_disks;
 use crate::load::{load, verify};
 use crate::retry::{RETRY_LIMIT, with_retries};
-use crate::survey::Survey;
+use crate::scan::SnapshotScan;
 use crate::{Contents, Observer, Result, Step};
 
 /// A snapshot that has been checked, and can be imported.
@@ -31,7 +31,7 @@ pub struct ImportPlan {
     pub warnings: Vec<String>,
     snapshot: Snapshot,
     /// The result of the first pass over the snapshot, which selects the versions to import.
-    survey: Survey,
+    scan: SnapshotScan,
 }
 
 /// Checks all of `snapshot` and the keyspace, and changes nothing. An exact import keeps the
@@ -48,16 +48,16 @@ pub async fn plan_import(
     observer: &dyn Observer,
 ) -> Result<ImportPlan> {
     let free_bytes = destination.free_bytes().await?;
-    let state = State::of(destination).await?;
+    let state = KeyspaceState::of(destination).await?;
     observer.step(Step::Check);
-    let survey = Survey::of(&snapshot, is_exact, &state.settings()).await?;
+    let scan = SnapshotScan::of(&snapshot, is_exact, &state.settings()).await?;
     // Refuses a keyspace with data of its own, or with a copy of another source.
-    let existing = state.admit(destination, Origin::File(survey.fingerprint)).await?;
+    let existing = state.check_usable(destination, CopySource::File(scan.fingerprint)).await?;
     if existing != Existing::Copy {
-        check_disks(survey.contents.bytes, &state.settings(), &free_bytes)?;
+        check_disks(scan.contents.bytes, &state.settings(), &free_bytes)?;
     }
-    let warnings = survey.settings.warnings(destination.name(), &state.settings());
-    Ok(ImportPlan { contents: survey.contents, existing, warnings, snapshot, survey })
+    let warnings = scan.settings.warnings(destination.name(), &state.settings());
+    Ok(ImportPlan { contents: scan.contents, existing, warnings, snapshot, scan })
 }
 
 /// Executes the plan, or continues an interrupted import of the same data. Returns the revision at
@@ -73,11 +73,11 @@ pub async fn import(
     runner: u64,
     observer: &dyn Observer,
 ) -> Result<u64> {
-    let origin = Origin::File(plan.survey.fingerprint);
-    let state = State::of(destination).await?;
-    state.admit(destination, origin).await?;
+    let origin = CopySource::File(plan.scan.fingerprint);
+    let state = KeyspaceState::of(destination).await?;
+    state.check_usable(destination, origin).await?;
     let mut copy = match state {
-        State::Copy(copy) if copy.cursor.stage != Stage::Discarded => copy,
+        KeyspaceState::Copy(copy) if copy.cursor.stage != Stage::Discarded => copy,
         // `false`: this process is not a cut-over, which replaces a running etcd.
         state => state.start(destination, Cursor::new(origin, runner, false)).await?,
     };
@@ -86,33 +86,34 @@ pub async fn import(
             Stage::Verified => "run the same command to complete it",
             _ => "run the same command to continue, or `holdfast etcd abort` to discard the copy",
         };
-        error.leaving(format!("the import has stopped, and the keyspace stays suspended; {ways}"))
+        error
+            .with_state(format!("the import has stopped, and the keyspace stays suspended; {ways}"))
     })?;
     copy.resume("import").await?;
     Ok(revision)
 }
 
 async fn fill<D: Destination>(
-    copy: &mut Copy<'_, D>,
+    copy: &mut KeyspaceCopy<'_, D>,
     plan: &ImportPlan,
     runner: u64,
     observer: &dyn Observer,
 ) -> Result<u64> {
-    let ImportPlan { snapshot, survey, .. } = plan;
+    let ImportPlan { snapshot, scan, .. } = plan;
     // Takes the copy over from any earlier process.
     copy.set(copy.cursor.owned_by(runner, false)).await?;
     if copy.cursor.stage == Stage::Loading {
-        load(copy, snapshot, survey, observer).await?;
+        load(copy, snapshot, scan, observer).await?;
     }
     if copy.cursor.stage != Stage::Verified {
         observer.step(Step::Verify);
-        verify(copy, snapshot, survey).await?;
+        verify(copy, snapshot, scan).await?;
         // It fails if the copy was discarded during the verification, and prevents that afterwards.
         copy.set(copy.cursor.at(Stage::Verified)).await?;
     }
     let revision = copy.cursor.revision;
     // An exact import keeps its revision. Any other one jumps ahead.
-    if survey.history.is_some() {
+    if scan.history.is_some() {
         return Ok(revision);
     }
     let advance = async || copy.destination.advance(&copy.keyspace_ref, revision).await;

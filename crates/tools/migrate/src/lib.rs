@@ -41,8 +41,8 @@ mod limits;
 mod load;
 mod progress;
 mod retry;
+mod scan;
 mod settings;
-mod survey;
 #[cfg(test)]
 mod tests;
 mod undo;
@@ -50,20 +50,17 @@ mod undo;
 // `Existing` is the state of the keyspace before a command.
 pub use copy::{Existing, existing};
 pub use cut_over::{CutOver, CutOverOptions, CutOverPlan, Switch, cut_over, plan_cut_over};
-// `Tenancy` says how clients reach a keyspace that has its own CA.
-pub use destination::{ClusterFacts, ClusterKeyspace, Destination, KeyspaceRef, Tenancy};
+pub use destination::{ClusterInfo, ClusterKeyspace, Destination, KeyspaceRef, TenantEndpoints};
 pub use error::{Error, ErrorKind, Result};
-// `Presence` is the result of contacting one address, and `Reception` that of a trial connection to
-// Holdfast as a client of etcd.
 pub use etcd::{
-    AuthState, Credentials, Encrypt, Etcd, EtcdClient, Identity, Networks, Presence, Reception,
-    WatchStream,
+    AuthState, ConnectionTest, Credentials, Encrypt, Etcd, EtcdClient, Identity, Networks,
+    ProbeOutcome, WatchStream,
 };
 pub use export::{ExportOptions, Exported, export};
 pub use follow::{FollowPlan, Followed, Migration, follow, plan_follow};
 pub use holdfast_etcdfile::{Snapshot, Source};
 pub use import::{ImportPlan, import, plan_import};
 pub use progress::{Observer, Step};
+pub use scan::Contents;
 pub use settings::SourceSettings;
-pub use survey::Contents;
 pub use undo::{Aborted, abort, resume};

@@ -1,14 +1,14 @@
-//! The second pass over an etcd snapshot: imports the versions that the first pass (the [`Survey`])
-//! has selected, and reads them back.
+//! The second pass over an etcd snapshot: imports the versions that the first pass (the
+//! [`SnapshotScan`]) has selected, and reads them back.
 //!
 //! A *version* is the value or deletion of a key at one revision. The *copy* is the Holdfast
 //! keyspace that is filled. Its *cursor* records the position in the snapshot with each import, so
 //! that an interrupted pass can continue. It also records the `Stage` of the migration: `Following`
-//! means that the copy is complete up to the cursor's revision. `Copy::store` imports records and
-//! sets the cursor atomically, and `Copy::add` keeps the position and stage.
+//! means that the copy is complete up to the cursor's revision. `KeyspaceCopy::store` imports
+//! records and sets the cursor atomically, and `KeyspaceCopy::add` keeps the position and stage.
 //!
-//! The survey lists the leases that the snapshot lacks: `missing_leases` if live keys refer to
-//! them, and `past_leases` if only old versions do. Its `live` and `history` are *digests* (sums of
+//! The scan lists the leases that the snapshot lacks: `missing_leases` if live keys refer to them,
+//! and `past_leases` if only old versions do. Its `live` and `history` are *digests* (sums of
 //! hashes) of the live keys and of the imported history.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,11 +16,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use holdfast_etcdfile::Snapshot;
 use holdfast_wire::v1::{EtcdAuth, ImportRequest, KeyVersion, SavedLease};
 
-use crate::copy::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, Copy};
+use crate::copy::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, KeyspaceCopy};
 use crate::cursor::{Cursor, Stage};
 use crate::destination::{self, Destination, Pages};
 use crate::limits::{RECORD_OVERHEAD_BYTES, size};
-use crate::survey::{Survey, hash};
+use crate::scan::{SnapshotScan, hash};
 use crate::{Error, Observer, Result, Step};
 
 /// The TTL of a lease that a version needs, but whose real TTL is not known. No lease of etcd has
@@ -57,23 +57,23 @@ pub fn lease(id: u64, ttl_ms: u64) -> SavedLease {
 /// Imports a snapshot from the position of the cursor on, and moves the copy to
 /// [`Stage::Following`].
 pub async fn load<D: Destination>(
-    copy: &mut Copy<'_, D>,
+    copy: &mut KeyspaceCopy<'_, D>,
     snapshot: &Snapshot,
-    survey: &Survey,
+    scan: &SnapshotScan,
     observer: &dyn Observer,
 ) -> Result<()> {
     let start = copy.cursor.position;
     if start == 0 {
         // A version can be imported only if its lease exists. So leases that the snapshot lacks get
         // placeholders. Those that only old versions need are removed again below.
-        let absent = survey.past_leases.iter().chain(&survey.missing_leases);
-        let leases = ttls(survey).into_iter().chain(absent.map(|id| (*id, UNKNOWN_TTL_MS)));
+        let absent = scan.past_leases.iter().chain(&scan.missing_leases);
+        let leases = ttls(scan).into_iter().chain(absent.map(|id| (*id, UNKNOWN_TTL_MS)));
         store_leases(copy, &leases.map(|(id, ttl_ms)| lease(id, ttl_ms)).collect::<Vec<_>>())
             .await?;
     }
-    let total = survey.is_selected.len() as u64;
+    let total = scan.is_selected.len() as u64;
     let mut batch = Batch::default();
-    for ((done, version), is_selected) in (1..).zip(snapshot.versions()).zip(&survey.is_selected) {
+    for ((done, version), is_selected) in (1..).zip(snapshot.versions()).zip(&scan.is_selected) {
         let version = version?;
         if done > start && *is_selected {
             batch.push(version);
@@ -83,21 +83,21 @@ pub async fn load<D: Destination>(
             observer.step(Step::Load { done, total });
         }
     }
-    for ids in survey.past_leases.chunks(BATCH_RECORDS_MAX) {
+    for ids in scan.past_leases.chunks(BATCH_RECORDS_MAX) {
         copy.add(ImportRequest { removed_lease_ids: ids.to_vec(), ..<_>::default() }).await?;
     }
     let revision = snapshot.revision().max(1);
     let request = ImportRequest {
-        etcd_auth: Some(survey.auth.clone()),
+        etcd_auth: Some(scan.auth.clone()),
         revision,
-        compact_revision: if survey.history.is_some() { snapshot.compacted() } else { revision },
+        compact_revision: if scan.history.is_some() { snapshot.compacted() } else { revision },
         ..ImportRequest::default()
     };
     copy.store(Cursor { revision, position: 0, ..copy.cursor.at(Stage::Following) }, request).await
 }
 
 pub async fn store_leases<D: Destination>(
-    copy: &mut Copy<'_, D>,
+    copy: &mut KeyspaceCopy<'_, D>,
     leases: &[SavedLease],
 ) -> Result<()> {
     for leases in leases.chunks(BATCH_RECORDS_MAX) {
@@ -108,19 +108,19 @@ pub async fn store_leases<D: Destination>(
 
 /// Reads the copy back, and compares it with the first pass over the snapshot.
 pub async fn verify<D: Destination>(
-    copy: &Copy<'_, D>,
+    copy: &KeyspaceCopy<'_, D>,
     snapshot: &Snapshot,
-    survey: &Survey,
+    scan: &SnapshotScan,
 ) -> Result<()> {
-    let Copy { destination, keyspace_ref, .. } = copy;
+    let KeyspaceCopy { destination, keyspace_ref, .. } = copy;
     let require = |is_equal: bool, what: &str| {
         if is_equal {
             return Ok(());
         }
         Err(Error::Mismatch(format!("the {what} of the copy and the snapshot differ")))
     };
-    require(digest(Pages::live(*destination, keyspace_ref, None)).await? == survey.live, "keys")?;
-    if let Some(history) = survey.history {
+    require(digest(Pages::live(*destination, keyspace_ref, None)).await? == scan.live, "keys")?;
+    if let Some(history) = scan.history {
         let since = snapshot.compacted().max(1);
         match digest(Pages::changes(*destination, keyspace_ref, since, copy.cursor.revision)).await
         {
@@ -129,13 +129,13 @@ pub async fn verify<D: Destination>(
             stored => require(stored? == history, "histories")?,
         }
     }
-    let mut expected = ttls(survey);
-    expected.extend(survey.missing_leases.iter().map(|id| (*id, UNKNOWN_TTL_MS)));
+    let mut expected = ttls(scan);
+    expected.extend(scan.missing_leases.iter().map(|id| (*id, UNKNOWN_TTL_MS)));
     let stored = destination::leases(*destination, keyspace_ref).await?;
     let stored: BTreeMap<u64, u64> = stored.iter().map(|lease| (lease.id, lease.ttl_ms)).collect();
     require(stored == expected, "leases")?;
     require(
-        is_same_auth(&destination::auth(*destination, keyspace_ref).await?, &survey.auth),
+        is_same_auth(&destination::auth(*destination, keyspace_ref).await?, &scan.auth),
         "users",
     )
 }
@@ -164,8 +164,8 @@ pub fn is_same_auth(a: &EtcdAuth, b: &EtcdAuth) -> bool {
     a.enabled == b.enabled && users(a) == users(b) && roles(a) == roles(b)
 }
 
-fn ttls(survey: &Survey) -> BTreeMap<u64, u64> {
-    survey.leases.iter().map(|lease| (lease.id, lease.ttl_ms.max(UNKNOWN_TTL_MS))).collect()
+fn ttls(scan: &SnapshotScan) -> BTreeMap<u64, u64> {
+    scan.leases.iter().map(|lease| (lease.id, lease.ttl_ms.max(UNKNOWN_TTL_MS))).collect()
 }
 
 async fn digest<D: Destination>(mut pages: Pages<'_, D>) -> Result<u64> {

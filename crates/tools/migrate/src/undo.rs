@@ -4,9 +4,9 @@
 //! The *copy* is the keyspace that a migration fills. It is *suspended*, so it rejects clients, and
 //! its *cursor* records the stage of the migration. A *cut-over* blocks etcd's writes with an
 //! alarm, and its *switch* then stops etcd. An *export* writes the keyspace to an etcd snapshot
-//! file. The `Destination` is the keyspace in the Holdfast cluster, and its `State` is `Missing`, a
-//! `Copy`, or `Other` if it has no cursor. A keyspace is *unused* if it is suspended and has never
-//! had data.
+//! file. The `Destination` is the keyspace in the Holdfast cluster, and its `KeyspaceState` is
+//! `Missing`, a `Copy`, or `NoCursor` if it has no cursor. A keyspace is *unused* if it is
+//! suspended and has never had data.
 //!
 //! The stages that matter here:
 //! * `Following`: the copy is complete up to its revision.
@@ -19,9 +19,9 @@ use std::time::Duration;
 
 use holdfast_runtime::sleep;
 
-use crate::copy::{ATTEMPT_MAX, Copy, State, occupy};
-use crate::cursor::{Cursor, NO_OWNER, Origin, Stage};
-use crate::cut_over::alarm::{self, Tag};
+use crate::copy::{ATTEMPT_MAX, KeyspaceCopy, KeyspaceState, store_first_cursor};
+use crate::cursor::{CopySource, Cursor, NO_OWNER, Stage};
+use crate::cut_over::alarm::{self, AlarmPrefix};
 use crate::destination::{Destination, KeyspaceRef};
 use crate::{Error, Etcd, Result};
 
@@ -56,28 +56,27 @@ pub async fn abort(destination: &impl Destination, etcd: Option<&impl Etcd>) -> 
         let identity = etcd.identify().await?;
         // From now on, accepts responses only from this etcd cluster.
         etcd.pin(&identity);
-        // The part of an alarm's ID that identifies this keyspace.
-        let tag = Tag::of(&destination.cluster().await?, destination.name());
+        let alarm_prefix = AlarmPrefix::of(&destination.cluster().await?, destination.name());
         // The alarms are listed before and after the state is read. If no alarm was added, the
         // state shows every cut-over that relies on one of them, and that cut-over's alarm is
         // listed.
         let listed = alarm::of_cut_overs(etcd).await?;
-        let state = State::of(destination).await?;
+        let state = KeyspaceState::of(destination).await?;
         // Refuses a keyspace with data of its own: if it has replaced etcd, then etcd must not
         // accept writes again.
-        state.admit(destination, Origin::Etcd(identity.cluster_id)).await?;
+        state.check_usable(destination, CopySource::Etcd(identity.cluster_id)).await?;
         if alarm::of_cut_overs(etcd).await?.iter().any(|id| !listed.contains(id)) {
             // Another process has started a cut-over meanwhile.
-            return Err(Error::Overtaken);
+            return Err(Error::TakenOver);
         }
-        (alarms, foreign) = listed.into_iter().partition(|id| tag.owns(*id));
+        (alarms, foreign) = listed.into_iter().partition(|id| alarm_prefix.owns(*id));
         state
     } else {
-        State::of(destination).await?
+        KeyspaceState::of(destination).await?
     };
     let mut copy = match state {
-        State::Copy(copy) => Some(copy),
-        State::Missing | State::Other(..) => None,
+        KeyspaceState::Copy(copy) => Some(copy),
+        KeyspaceState::Missing | KeyspaceState::NoCursor(..) => None,
     };
     if let Some(copy) = &mut copy {
         discard(copy, etcd, &alarms).await?;
@@ -87,12 +86,12 @@ pub async fn abort(destination: &impl Destination, etcd: Option<&impl Etcd>) -> 
     }
     if let Some(copy) = &copy {
         // Replaces the keyspace with an empty, suspended one.
-        copy.exchange().await?;
+        copy.recreate().await?;
     }
     // An earlier run may have stopped right after that replacement.
-    let unused = State::of(destination).await?.unused(destination).await?;
+    let unused = KeyspaceState::of(destination).await?.unused(destination).await?;
     let has_discarded = copy.is_some();
-    let is_import = copy.is_some_and(|copy| matches!(copy.cursor.origin, Origin::File(_)));
+    let is_import = copy.is_some_and(|copy| matches!(copy.cursor.origin, CopySource::File(_)));
     let is_suspended = unused.is_some() && !is_import;
     if let Some(keyspace_ref) = unused.filter(|_| is_import) {
         resume_unused(destination, keyspace_ref).await?;
@@ -102,14 +101,14 @@ pub async fn abort(destination: &impl Destination, etcd: Option<&impl Etcd>) -> 
 
 async fn resume_unused(destination: &impl Destination, keyspace_ref: KeyspaceRef) -> Result<()> {
     // With a cursor in place, a migration that starts now cannot fill this keyspace.
-    let cursor = Cursor::new(Origin::File(0), NO_OWNER, false).at(Stage::Discarded);
-    // `occupy` stores that cursor; `true` says that the keyspace was already suspended.
-    occupy(destination, keyspace_ref, true, &cursor).await?.0.resume("abort").await
+    let cursor = Cursor::new(CopySource::File(0), NO_OWNER, false).at(Stage::Discarded);
+    // `true` says that the keyspace was already suspended.
+    store_first_cursor(destination, keyspace_ref, true, &cursor).await?.0.resume("abort").await
 }
 
 /// Moves the copy to [`Stage::Discarded`], unless it is about to be put into service.
 async fn discard<D: Destination>(
-    copy: &mut Copy<'_, D>,
+    copy: &mut KeyspaceCopy<'_, D>,
     etcd: Option<&impl Etcd>,
     alarms: &[u64],
 ) -> Result<()> {
@@ -154,11 +153,12 @@ async fn discard<D: Destination>(
 /// # Errors
 /// [`Error::Invalid`] if the keyspace is missing, or belongs to a migration or a restore.
 pub async fn resume(destination: &impl Destination) -> Result<bool> {
-    if let Some(keyspace_ref) = State::of(destination).await?.unused(destination).await? {
+    if let Some(keyspace_ref) = KeyspaceState::of(destination).await?.unused(destination).await? {
         return resume_unused(destination, keyspace_ref).await.map(|()| true);
     }
     // A migration may have started meanwhile, so the state is read again.
-    let (keyspace_ref, status) = State::of(destination).await?.complete(destination).await?;
+    let (keyspace_ref, status) =
+        KeyspaceState::of(destination).await?.complete(destination).await?;
     destination.resume(&keyspace_ref).await?;
     Ok(status.suspended || keyspace_ref.keyspace.suspended)
 }

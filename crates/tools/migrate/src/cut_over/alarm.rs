@@ -14,7 +14,7 @@ use holdfast_runtime::sleep;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::retry::{RETRY_LIMIT, Stopwatch, with_retries};
-use crate::{ClusterFacts, Error, Etcd, Result};
+use crate::{ClusterInfo, Error, Etcd, Result};
 
 /// The upper 32 bits of the member IDs: "HOLD" in ASCII.
 const PREFIX: u64 = 0x484f_4c44;
@@ -26,10 +26,10 @@ const RECHECK_PAUSE: Duration = Duration::from_millis(250);
 /// The upper 48 bits of the alarms of one keyspace: the prefix, and a hash of the cluster ID and
 /// the name. The lower 16 bits distinguish its cut-overs.
 #[derive(Clone, Copy, Debug)]
-pub struct Tag(u64);
+pub struct AlarmPrefix(u64);
 
-impl Tag {
-    pub fn of(cluster: &ClusterFacts, keyspace: &str) -> Self {
+impl AlarmPrefix {
+    pub fn of(cluster: &ClusterInfo, keyspace: &str) -> Self {
         let hash = xxh3_64(&[&cluster.id[..], keyspace.as_bytes()].concat());
         Self((PREFIX << 16) | (hash >> 48))
     }
@@ -66,8 +66,8 @@ pub struct Alarm {
 
 impl Alarm {
     /// Returns the alarm of the process with the random ID `runner`.
-    pub fn of_runner(tag: Tag, runner: u64) -> Self {
-        let id = (tag.0 << 16) | (runner & u64::from(u16::MAX));
+    pub fn of_runner(alarm_prefix: AlarmPrefix, runner: u64) -> Self {
+        let id = (alarm_prefix.0 << 16) | (runner & u64::from(u16::MAX));
         Self { id, raised: Cell::new(None), unconfirmed: Cell::new(0) }
     }
 
@@ -76,8 +76,8 @@ impl Alarm {
         Self { id, raised: Cell::new(Some(Stopwatch::start())), unconfirmed: Cell::new(0) }
     }
 
-    pub fn tag(&self) -> Tag {
-        Tag(self.id >> 16)
+    pub fn alarm_prefix(&self) -> AlarmPrefix {
+        AlarmPrefix(self.id >> 16)
     }
 
     /// Returns whether the alarm may have been raised.

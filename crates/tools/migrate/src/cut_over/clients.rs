@@ -1,14 +1,13 @@
 //! Checks that etcd's clients can reach their data in Holdfast, before and after the *cut-over*, in
 //! which a Holdfast keyspace replaces etcd.
 //!
-//! Before, a *rehearsal* connects to each port of Holdfast with the clients' URL and certificates.
-//! Afterwards, the clients' URLs are probed until they lead to the keyspace. A keyspace is served
-//! on a port of its own, or on shared ports as a *tenant*, selected by TLS server name or
-//! certificate.
+//! Before, a connection test connects to each port of Holdfast with the clients' URL and
+//! certificates. Afterwards, the clients' URLs are probed until they lead to the keyspace. A
+//! keyspace is served on a port of its own, or on shared ports as a *tenant*, selected by TLS
+//! server name or certificate.
 //!
 //! A `Destination` is the client of the Holdfast keyspace, and `Etcd` connects as one of etcd's
-//! clients would. A `Reception` is the result of one rehearsal, and a `Presence` that of one probe.
-//! `Tenancy` has the server names and shared ports of the keyspace's tenant.
+//! clients would.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,15 +20,17 @@ use holdfast_wire::v1::{EtcdPort, WhoamiResponse};
 
 use super::switch::ProbeResults;
 use crate::retry::RETRY_PAUSE;
-use crate::{Destination, Error, Etcd, KeyspaceRef, Presence, Reception, Result, Tenancy};
+use crate::{
+    ConnectionTest, Destination, Error, Etcd, KeyspaceRef, ProbeOutcome, Result, TenantEndpoints,
+};
 
 /// The time limit for the clients' URLs to lead to the keyspace once it is in service. A load
 /// balancer may need some health checks.
-const ARRIVAL_MAX: Duration = Duration::from_secs(30);
+const REROUTING_MAX: Duration = Duration::from_secs(30);
 
 /// The way in which etcd's clients will reach the keyspace.
 #[derive(Clone, Debug)]
-pub struct Route {
+pub struct ClientRoute {
     /// The URLs that the clients dial, if the operator has given them.
     pub urls: Vec<String>,
     /// The addresses of the ports that serve the keyspace.
@@ -43,11 +44,11 @@ pub struct Route {
     cluster: ClusterId,
 }
 
-impl Route {
+impl ClientRoute {
     /// Finds the ports of the keyspace. Returns `None` if the nodes do not report theirs.
     pub async fn find(
         destination: &impl Destination,
-        Tenancy { server_names, mut shared_ports }: Tenancy,
+        TenantEndpoints { server_names, mut shared_ports }: TenantEndpoints,
         urls: &[String],
         has_tls_proxy: bool,
         warnings: &mut Vec<String>,
@@ -100,14 +101,15 @@ impl Route {
             let dialed = url.map_or_else(String::new, |url| format!(" as {url}"));
             let mut rejections = Vec::new();
             let mut is_accepted = false;
-            for (port, reception) in self.ports.iter().zip(self.rehearse(etcd, url).await?) {
-                match reception {
-                    Reception::Unreachable => {
+            for (port, test_result) in self.ports.iter().zip(self.test_connection(etcd, url).await?)
+            {
+                match test_result {
+                    ConnectionTest::Unreachable => {
                         warnings.insert(format!("{port} is unreachable, and was not checked"));
                     }
-                    Reception::Rejected(why) => rejections
+                    ConnectionTest::Rejected(why) => rejections
                         .push(format!("a client of etcd cannot connect to {port}{dialed} ({why})")),
-                    Reception::Accepted(caller) => {
+                    ConnectionTest::Accepted(caller) => {
                         is_accepted = true;
                         if !has_auth && caller.tenant.is_empty() {
                             warnings.extend(check_permission(&caller, &self.keyspace)?);
@@ -128,9 +130,9 @@ impl Route {
     pub async fn check_names(&self, etcd: &impl Etcd, urls: &[String]) -> Option<String> {
         let urls = urls.iter().filter(|url| self.urls.is_empty() && url.starts_with("https://"));
         let rejected = urls.map(async |url| {
-            let all = self.rehearse(etcd, Some(url)).await.ok()?;
-            let is_rejected = all.iter().any(|one| matches!(one, Reception::Rejected(_)))
-                && !all.iter().any(|one| matches!(one, Reception::Accepted(_)));
+            let all = self.test_connection(etcd, Some(url)).await.ok()?;
+            let is_rejected = all.iter().any(|one| matches!(one, ConnectionTest::Rejected(_)))
+                && !all.iter().any(|one| matches!(one, ConnectionTest::Accepted(_)));
             is_rejected.then_some(url.as_str())
         });
         let rejected: Vec<&str> = join_all(rejected).await.into_iter().flatten().collect();
@@ -145,16 +147,15 @@ impl Route {
 
     /// Waits until the clients' URLs lead to the keyspace, which is in service.
     /// Returns a warning if it can only be seen that they lead to the cluster.
-    pub async fn check_arrival(
+    pub async fn wait_for_rerouting(
         &self,
         etcd: &impl Etcd,
         keyspace_ref: &KeyspaceRef,
     ) -> Result<Option<String>> {
-        // A probe reports `Other` with the cluster ID if something other than etcd responds.
-        let target = Presence::Other(self.cluster_id(keyspace_ref));
+        let target = ProbeOutcome::OtherCluster(self.cluster_id(keyspace_ref));
         // A caller that the cluster's roles do not admit to a keyspace gets this ID instead.
-        let hidden = Presence::Other(etcd_cluster_id(self.cluster, KeyspaceId(0)));
-        let deadline = Deadline::after(ARRIVAL_MAX);
+        let hidden = ProbeOutcome::OtherCluster(etcd_cluster_id(self.cluster, KeyspaceId(0)));
+        let deadline = Deadline::after(REROUTING_MAX);
         loop {
             let mut probes = ProbeResults::collect(etcd, &self.urls).await.0;
             probes.retain(|(_, found)| *found != target);
@@ -190,7 +191,7 @@ impl Route {
         if !self.urls.is_empty() && !self.has_tls_proxy {
             return self.urls.clone();
         }
-        // A rehearsal ignores the port of its URL.
+        // A connection test ignores the port of its URL.
         let port = self.ports.last().and_then(|port| port.rsplit(':').next()).unwrap_or_default();
         self.server_names.iter().map(|host| format!("https://{host}:{port}")).collect()
     }
@@ -205,12 +206,16 @@ impl Route {
          of etcd.listen, or a proxy that terminates TLS (--tls-proxy)"
     }
 
-    async fn rehearse(&self, etcd: &impl Etcd, url: Option<&String>) -> Result<Vec<Reception>> {
+    async fn test_connection(
+        &self,
+        etcd: &impl Etcd,
+        url: Option<&String>,
+    ) -> Result<Vec<ConnectionTest>> {
         let receptions = self.ports.iter().map(async |port| {
             let url = url.unwrap_or(port);
-            let reception = etcd.rehearse(url, port, &self.keyspace).await?;
-            let Reception::Accepted(caller) = &reception else { return Ok(reception) };
-            Ok(self.misrouting(caller, url, port).map_or(reception, Reception::Rejected))
+            let test_result = etcd.test_connection(url, port, &self.keyspace).await?;
+            let ConnectionTest::Accepted(caller) = &test_result else { return Ok(test_result) };
+            Ok(self.misrouting(caller, url, port).map_or(test_result, ConnectionTest::Rejected))
         });
         try_join_all(receptions).await
     }

@@ -16,7 +16,7 @@ use holdfast_runtime::{Deadline, sleep};
 
 use super::CutOverOptions;
 use super::switch::{PAUSE_AFTER, ProbeResults};
-use crate::copy::{Copy, probe};
+use crate::copy::{KeyspaceCopy, probe};
 use crate::cursor::Cursor;
 use crate::{Destination, Error, Etcd, Migration, Result, Step};
 
@@ -32,7 +32,7 @@ const EXTENSION_PERIOD: Duration = Duration::from_secs(1);
 /// to the copy, so clients that have moved to it can renew their leases meanwhile.
 pub async fn drain<E: Etcd, D: Destination>(
     migration: Migration<'_, E, D>,
-    copy: &mut Copy<'_, D>,
+    copy: &mut KeyspaceCopy<'_, D>,
     options: CutOverOptions,
     earliest: Deadline,
     mut interrupt: impl FusedFuture<Output = ()> + Unpin,

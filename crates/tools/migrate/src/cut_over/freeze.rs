@@ -8,11 +8,10 @@
 //! A [`Follower`] imports etcd's changes into the copy. Only one process at a time *owns* the copy
 //! and may do so.
 //!
-//! A `Session` is this process's attempts to become the owner. `Sides` holds etcd and the copy, for
-//! comparing them. `Follower::alongside` runs other work while it keeps importing.
-//! `Stage::Switching` records that the copy equals etcd, so that the switch may start. The
-//! `CutOverPlan` is what the operator has confirmed. Its `identity` has etcd's cluster ID and
-//! addresses, and its `route` the ports at which clients will reach the copy.
+//! `Follower::follow_during` runs other work while it keeps importing. `Stage::Switching` records
+//! that the copy equals etcd, so that the switch may start. The `CutOverPlan` is what the operator
+//! has confirmed. Its `identity` has etcd's cluster ID and addresses, and its `route` the ports at
+//! which clients will reach the copy.
 
 use std::time::Duration;
 
@@ -20,11 +19,11 @@ use holdfast_runtime::{sleep, timeout};
 
 use super::CutOverPlan;
 use super::alarm::{self, Alarm};
-use crate::compare::Sides;
-use crate::copy::Copy;
+use crate::compare::Comparator;
+use crate::copy::KeyspaceCopy;
 use crate::cursor::{Cursor, Stage};
 use crate::destination::{self, Destination};
-use crate::follow::{Follower, Ownership, STANDBY_PAUSE, Session};
+use crate::follow::{Follower, Ownership, OwnershipPoller, STANDBY_PAUSE};
 use crate::limits::{Usage, Violations};
 use crate::retry::{RETRY_LIMIT, Stopwatch, with_retries};
 use crate::{Error, Etcd, Migration, Result, Step};
@@ -47,7 +46,7 @@ pub async fn freeze<'a, E: Etcd, D: Destination>(
     migration: Migration<'a, E, D>,
     plan: &CutOverPlan,
     alarm: &Alarm,
-) -> Result<Copy<'a, D>> {
+) -> Result<KeyspaceCopy<'a, D>> {
     let identity = &plan.identity;
     let (mut follower, compared) = Box::pin(prepare(migration, plan)).await?;
     // Members may have been added since the plan was made.
@@ -73,12 +72,11 @@ async fn prepare<'a, E: Etcd, D: Destination>(
     // The alarms of earlier cut-overs. They are listed before this process takes the copy over, so
     // no cut-over can still rely on them afterwards.
     let mut stale = alarm::of_cut_overs(migration.etcd).await?;
-    // Refuses the alarms of a cut-over to another keyspace. `tag` is the part of an alarm's ID that
-    // identifies this keyspace.
-    plan.tag.check(&stale)?;
-    let mut session = Session::new(migration, plan.identity.cluster_id, true);
+    // Refuses the alarms of a cut-over to another keyspace.
+    plan.alarm_prefix.check(&stale)?;
+    let mut poller = OwnershipPoller::new(migration, plan.identity.cluster_id, true);
     loop {
-        let error = match session.poll().await {
+        let error = match poller.poll().await {
             Ok(Ownership::Own(mut follower)) => {
                 if !stale.is_empty() {
                     alarm::disarm(migration.etcd, &std::mem::take(&mut stale)).await?;
@@ -99,7 +97,7 @@ async fn prepare<'a, E: Etcd, D: Destination>(
             Ok(Ownership::Resumed(_)) => Error::Failed("another cut-over has completed".into()),
             Err(error) => error,
         };
-        session.recover(error).await?;
+        poller.recover(error).await?;
     }
 }
 
@@ -109,11 +107,11 @@ async fn converge<E: Etcd, D: Destination>(
     migration: Migration<'_, E, D>,
     plan: &CutOverPlan,
 ) -> Result<u64> {
-    let sides = sides(follower);
+    let comparator = comparator(follower);
     migration.observer.step(Step::Verify);
-    let (mut compared, usage) = compare_all(follower, &sides).await?;
+    let (mut compared, usage) = compare_all(follower, &comparator).await?;
     let mut violations = Violations::default();
-    violations.quota(usage, &sides.keyspace_ref.keyspace);
+    violations.quota(usage, &comparator.keyspace_ref.keyspace);
     violations.into_result("raise them with `holdfast keyspace alter`")?;
     // `true` reads the TTLs of all leases again, even of those that were copied before.
     follower.copy_leases(true).await?;
@@ -121,20 +119,21 @@ async fn converge<E: Etcd, D: Destination>(
     if let Some(route) = &plan.route {
         // Check again that etcd's clients will be able to connect to Holdfast.
         // The plan may be old, and only a snapshot shows whether etcd 3.4 enforces its users.
-        let has_auth = destination::auth(sides.destination, &sides.keyspace_ref).await?.enabled;
-        let warnings = follower.alongside(route.check(sides.etcd, has_auth)).await?;
+        let has_auth =
+            destination::auth(comparator.destination, &comparator.keyspace_ref).await?.enabled;
+        let warnings = follower.follow_during(route.check(comparator.etcd, has_auth)).await?;
         let added = warnings.iter().filter(|text| !plan.warnings.contains(text));
         added.for_each(|text| migration.observer.warn(text));
     }
     if follower.has_leases() {
         // Starts to observe the members, which may renew leases until they have exited.
-        sides.etcd.monitor(&plan.identity.urls).await;
+        comparator.etcd.monitor(&plan.identity.urls).await;
     }
     for round in 1..=ROUNDS_MAX {
         let started = Stopwatch::start();
         follower.catch_up().await?;
         let lag = started.elapsed();
-        compared = compare_changes(follower, &sides, compared).await?;
+        compared = compare_changes(follower, &comparator, compared).await?;
         follower.copy_leases(false).await?;
         if lag < LAG_MAX && (started.elapsed() < LAG_MAX || round >= ROUNDS_OF_SHRINKING) {
             return Ok(compared);
@@ -145,14 +144,14 @@ async fn converge<E: Etcd, D: Destination>(
 
 async fn compare_all<E: Etcd, D: Destination>(
     follower: &mut Follower<'_, E, D>,
-    sides: &Sides<'_, E, D>,
+    comparator: &Comparator<'_, E, D>,
 ) -> Result<(u64, Usage)> {
     for _ in 0..COMPARISONS_MAX {
         follower.catch_up().await?;
         // Compacts the history of the copy as far as etcd has compacted its own.
         follower.compact().await?;
         let revision = follower.revision();
-        match follower.alongside(sides.compare_all(revision)).await {
+        match follower.follow_during(comparator.compare_all(revision)).await {
             Err(Error::Compacted) => {}
             result => return result.map(|usage| (revision, usage)),
         }
@@ -163,12 +162,12 @@ async fn compare_all<E: Etcd, D: Destination>(
 /// Compares the changes after `since`, and returns the revision up to which it has.
 async fn compare_changes<E: Etcd, D: Destination>(
     follower: &mut Follower<'_, E, D>,
-    sides: &Sides<'_, E, D>,
+    comparator: &Comparator<'_, E, D>,
     since: u64,
 ) -> Result<u64> {
     for _ in 0..COMPARISONS_MAX {
         let revision = follower.revision();
-        match follower.alongside(sides.compare_changes(since, revision)).await {
+        match follower.follow_during(comparator.compare_changes(since, revision)).await {
             Err(Error::Compacted) => follower.catch_up().await?,
             result => return result.map(|()| revision),
         }
@@ -184,8 +183,8 @@ async fn finish<E: Etcd, D: Destination>(
     members: Vec<String>,
     peers: Vec<String>,
 ) -> Result<()> {
-    let sides = sides(follower);
-    let etcd = sides.etcd;
+    let comparator = comparator(follower);
+    let etcd = comparator.etcd;
     alarm.raise(etcd).await?;
     follower.catch_up().await?;
     let revision = follower.revision();
@@ -197,10 +196,10 @@ async fn finish<E: Etcd, D: Destination>(
         }
         follower.check_users().await
     };
-    futures_util::try_join!(sides.compare_changes(compared, revision), unversioned)?;
+    futures_util::try_join!(comparator.compare_changes(compared, revision), unversioned)?;
     follower.compact().await?;
     let alarms = with_retries(RETRY_LIMIT, async || etcd.alarms().await).await?;
-    alarm.tag().check(&alarms)?;
+    alarm.alarm_prefix().check(&alarms)?;
     if !alarms.contains(&alarm.id) || follower.target(RETRY_LIMIT).await? != revision {
         return Err(Error::Failed("something else has disarmed the alarm".into()));
     }
@@ -208,9 +207,9 @@ async fn finish<E: Etcd, D: Destination>(
     follower.copy.set(Cursor { alarm: alarm.id, members, peers, ..switching }).await
 }
 
-fn sides<'a, E, D>(follower: &Follower<'a, E, D>) -> Sides<'a, E, D> {
-    let Copy { destination, keyspace_ref, .. } = &follower.copy;
-    Sides { etcd: follower.etcd, destination, keyspace_ref: keyspace_ref.clone() }
+fn comparator<'a, E, D>(follower: &Follower<'a, E, D>) -> Comparator<'a, E, D> {
+    let KeyspaceCopy { destination, keyspace_ref, .. } = &follower.copy;
+    Comparator { etcd: follower.etcd, destination, keyspace_ref: keyspace_ref.clone() }
 }
 
 fn compacts_too_soon() -> Error {

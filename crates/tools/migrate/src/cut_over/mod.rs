@@ -27,15 +27,15 @@ use futures_util::FutureExt;
 use futures_util::future::FusedFuture;
 use holdfast_runtime::{Deadline, timeout};
 
-use crate::copy::{Copy, Existing, State, revision_of};
-use crate::cursor::{Cursor, MEMBERS_BYTES_MAX, NO_OWNER, Origin, PEER, PEERS_VERSION, Stage};
+use crate::copy::{Existing, KeyspaceCopy, KeyspaceState, revision_of};
+use crate::cursor::{CopySource, Cursor, MEMBERS_BYTES_MAX, NO_OWNER, PEER, PEERS_VERSION, Stage};
 use crate::destination::Destination;
 use crate::follow::{Follower, plan_follow};
 use crate::retry::{Stopwatch, with_retries};
-use crate::{AuthState, Error, Etcd, Identity, Migration, Presence, Result, Step};
+use crate::{AuthState, Error, Etcd, Identity, Migration, ProbeOutcome, Result, Step};
 
-use alarm::{Alarm, Tag};
-use clients::Route;
+use alarm::{Alarm, AlarmPrefix};
+use clients::ClientRoute;
 use drain::{SHUTDOWN_MAX, drain};
 use switch::{ProbeResults, SwitchOutcome, switch_over, unclear};
 
@@ -84,9 +84,9 @@ pub struct CutOverPlan {
     /// Facts that the operator should know before confirming.
     pub warnings: Vec<String>,
     /// The part of an alarm's ID that identifies this keyspace.
-    tag: Tag,
+    alarm_prefix: AlarmPrefix,
     /// The ports through which clients will reach the keyspace; `None` if that is not checked.
-    route: Option<Route>,
+    route: Option<ClientRoute>,
 }
 
 impl CutOverPlan {
@@ -110,8 +110,8 @@ pub struct CutOver {
 }
 
 /// A complete copy of an etcd that rejects writes.
-struct Frozen<'a, D> {
-    copy: Copy<'a, D>,
+struct FrozenCopy<'a, D> {
+    copy: KeyspaceCopy<'a, D>,
     alarm: Alarm,
     /// The time for which members that this process has not observed may still renew leases.
     unobserved: Duration,
@@ -130,15 +130,20 @@ pub async fn plan_cut_over<E: Etcd, D: Destination>(
 ) -> Result<CutOverPlan> {
     let Migration { etcd, destination, .. } = migration;
     // The TLS server names and shared ports that select the keyspace, if it has any.
-    let tenancy = destination.tenancy().await?.unwrap_or_default();
-    if let Some(name) = tenancy.server_names.first() {
+    let tenant_endpoints = destination.tenant_endpoints().await?.unwrap_or_default();
+    if let Some(name) = tenant_endpoints.server_names.first() {
         etcd.expect_server_name(&clients::host_of(name));
     }
     let mut plan = Box::pin(plan_switch(migration, options)).await?;
     if let Some(urls) = client_urls {
-        plan.route =
-            Route::find(destination, tenancy, urls, options.has_tls_proxy, &mut plan.warnings)
-                .await?;
+        plan.route = ClientRoute::find(
+            destination,
+            tenant_endpoints,
+            urls,
+            options.has_tls_proxy,
+            &mut plan.warnings,
+        )
+        .await?;
     }
     if plan.is_continued {
         return Ok(plan);
@@ -151,7 +156,7 @@ pub async fn plan_cut_over<E: Etcd, D: Destination>(
     }
     for url in client_urls.unwrap_or_default() {
         if !plan.identity.urls.contains(url) {
-            if let Presence::Unclear(why) = etcd.probe(url).await {
+            if let ProbeOutcome::Unclear(why) = etcd.probe(url).await {
                 let text = format!("{}; omit it from --client-urls", unclear(url, &why));
                 return Err(Error::Invalid(text));
             }
@@ -167,7 +172,7 @@ fn warnings_of(version: &str, auth: AuthState) -> impl Iterator<Item = String> {
     let has_weak_alarm = version.starts_with("3.4.") || version.starts_with("3.5.");
     let all = [
         (
-            auth == AuthState::Opaque,
+            auth == AuthState::Unversioned,
             "etcd 3.4 reveals changed passwords only in a snapshot, so writers also wait while one \
              is downloaded",
         ),
@@ -204,27 +209,28 @@ async fn plan_switch<E: Etcd, D: Destination>(
         );
         let mut warnings = Vec::from_iter((!is_running).then_some(warning));
         warnings.extend(identity.peers.is_empty().then(|| NO_PEERS.into()));
-        let (existing, tag) = (Existing::Copy, Alarm::adopt(copy.cursor.alarm).tag());
+        let (existing, alarm_prefix) =
+            (Existing::Copy, Alarm::adopt(copy.cursor.alarm).alarm_prefix());
         return Ok(CutOverPlan {
             identity,
             revision,
             existing,
             is_continued: true,
             warnings,
-            tag,
+            alarm_prefix,
             route: None,
         });
     }
     let mut plan = plan_follow(migration).await.map_err(|error| match error {
-        Error::Unavailable(_) => error.leaving("nothing was changed, as a cut-over needs etcd"),
+        Error::Unavailable(_) => error.with_state("nothing was changed, as a cut-over needs etcd"),
         error => error,
     })?;
-    plan.tag.check(&etcd.alarms().await?)?;
+    plan.alarm_prefix.check(&etcd.alarms().await?)?;
     let mut warnings = plan.warnings;
-    for (url, presence) in ProbeResults::collect(etcd, &plan.identity.urls).await.0 {
-        match presence {
-            Presence::Member(_) => {}
-            Presence::Unclear(why) if !options.assume_stopped => {
+    for (url, probe_outcome) in ProbeResults::collect(etcd, &plan.identity.urls).await.0 {
+        match probe_outcome {
+            ProbeOutcome::Member(_) => {}
+            ProbeOutcome::Unclear(why) if !options.assume_stopped => {
                 return Err(Error::Invalid(format!(
                     "{}, so the cut-over could not tell when it has stopped; make it reachable, \
                      remove the member, or add --assume-stopped",
@@ -249,7 +255,7 @@ async fn plan_switch<E: Etcd, D: Destination>(
         existing,
         is_continued: false,
         warnings,
-        tag: plan.tag,
+        alarm_prefix: plan.alarm_prefix,
         route: None,
     })
 }
@@ -271,7 +277,7 @@ pub async fn cut_over<E: Etcd, D: Destination>(
     if plan.is_continued {
         return Box::pin(continue_switch(migration, plan, options, switch, interrupt)).await;
     }
-    let alarm = Alarm::of_runner(plan.tag, migration.runner);
+    let alarm = Alarm::of_runner(plan.alarm_prefix, migration.runner);
     let frozen = tokio::select! {
         biased;
         () = &mut interrupt => Err(Error::Interrupted),
@@ -279,7 +285,7 @@ pub async fn cut_over<E: Etcd, D: Destination>(
     };
     match frozen {
         Ok(copy) => {
-            let frozen = Frozen { copy, alarm, unobserved: Duration::ZERO };
+            let frozen = FrozenCopy { copy, alarm, unobserved: Duration::ZERO };
             complete(migration, plan, frozen, options, switch, interrupt).await
         }
         Err(cause) => Err(roll_back(migration, &alarm, cause).await),
@@ -291,10 +297,12 @@ pub async fn cut_over<E: Etcd, D: Destination>(
 async fn interrupted<'a, E: Etcd, D: Destination>(
     migration: Migration<'a, E, D>,
     options: CutOverOptions,
-) -> Result<Option<(Copy<'a, D>, Identity, bool)>> {
+) -> Result<Option<(KeyspaceCopy<'a, D>, Identity, bool)>> {
     let etcd = migration.etcd;
-    let State::Copy(copy) = State::of(migration.destination).await? else { return Ok(None) };
-    let Cursor { origin: Origin::Etcd(cluster_id), stage, .. } = copy.cursor else {
+    let KeyspaceState::Copy(copy) = KeyspaceState::of(migration.destination).await? else {
+        return Ok(None);
+    };
+    let Cursor { origin: CopySource::Etcd(cluster_id), stage, .. } = copy.cursor else {
         return Ok(None);
     };
     if !matches!(stage, Stage::Switching | Stage::Switched) {
@@ -357,7 +365,7 @@ async fn continue_switch<E: Etcd, D: Destination>(
             unobserved = SHUTDOWN_MAX;
         }
     }
-    let frozen = Frozen { copy: follower.copy, alarm, unobserved };
+    let frozen = FrozenCopy { copy: follower.copy, alarm, unobserved };
     let is_skipped = switch.is_some() && !is_running;
     let switch = switch.filter(|_| is_running);
     let mut done = complete(migration, plan, frozen, options, switch, interrupt).await?;
@@ -373,7 +381,7 @@ async fn continue_switch<E: Etcd, D: Destination>(
 async fn complete<E: Etcd, D: Destination>(
     migration: Migration<'_, E, D>,
     plan: &CutOverPlan,
-    Frozen { mut copy, ref alarm, unobserved }: Frozen<'_, D>,
+    FrozenCopy { mut copy, ref alarm, unobserved }: FrozenCopy<'_, D>,
     options: CutOverOptions,
     switch: Option<&impl Switch>,
     mut interrupt: impl FusedFuture<Output = ()> + Unpin,
@@ -422,7 +430,7 @@ async fn complete<E: Etcd, D: Destination>(
     let (revision, pause) = (copy.cursor.revision, alarm.age().saturating_sub(switch));
     let mut warnings = Vec::from_iter(warning);
     if let Some(route) = &plan.route {
-        warnings.extend(route.check_arrival(etcd, &copy.keyspace_ref).await?);
+        warnings.extend(route.wait_for_rerouting(etcd, &copy.keyspace_ref).await?);
     }
     Ok(CutOver { revision, pause, switch, warnings })
 }
@@ -459,8 +467,8 @@ async fn roll_back<E: Etcd, D: Destination>(
         }
     }
     match alarm.disarm(migration.etcd).await {
-        Ok(false) => cause.leaving(state),
-        Ok(true) => cause.leaving(format!(
+        Ok(false) => cause.with_state(state),
+        Ok(true) => cause.with_state(format!(
             "{state}. etcd did not confirm a request for alarm {}; check with `etcdctl alarm list` \
              that it has not been applied late",
             alarm.id
@@ -477,18 +485,18 @@ async fn roll_back<E: Etcd, D: Destination>(
 /// Cancels the switch, and lets a follower continue. Returns false if another cut-over relies on
 /// the alarm, or has put the keyspace into service.
 async fn release<E, D: Destination>(migration: Migration<'_, E, D>, alarm: &Alarm) -> Result<bool> {
-    let mut copy = match State::of(migration.destination).await? {
-        State::Copy(copy) => copy,
-        State::Other(_, status) if !status.suspended && alarm.is_raised() => {
+    let mut copy = match KeyspaceState::of(migration.destination).await? {
+        KeyspaceState::Copy(copy) => copy,
+        KeyspaceState::NoCursor(_, status) if !status.suspended && alarm.is_raised() => {
             return Ok(revision_of(&status) <= 1);
         }
-        State::Missing | State::Other(..) => return Ok(true),
+        KeyspaceState::Missing | KeyspaceState::NoCursor(..) => return Ok(true),
     };
     // After the switch, a request to resume the keyspace may be in flight.
     let is_own =
         |cursor: &Cursor| cursor.owner == migration.runner && cursor.stage != Stage::Switched;
     match copy.update(|cursor| is_own(cursor).then(|| cursor.owned_by(NO_OWNER, false))).await {
-        Err(Error::Overtaken) => Ok(copy.cursor.alarm != alarm.id),
+        Err(Error::TakenOver) => Ok(copy.cursor.alarm != alarm.id),
         result => result.map(|()| true),
     }
 }

@@ -4,8 +4,8 @@
 //!
 //! The outcome depends on the probes alone, not on the exit status of the command.
 //!
-//! A probe finds a [`Presence`]: a member of etcd with its revision, another cluster with its ID, a
-//! closed port, or an unclear failure. The *copy* is the keyspace that replaces etcd, and its
+//! A probe finds a [`ProbeOutcome`]: a member of etcd with its revision, another cluster with its
+//! ID, a closed port, or an unclear failure. The *copy* is the keyspace that replaces etcd, and its
 //! [`Cursor`] has etcd's addresses and last revision.
 //!
 //! Before the switch, the cut-over has raised an etcd *alarm*, which blocks writes. With
@@ -19,7 +19,7 @@ use holdfast_runtime::{Deadline, sleep};
 
 use super::{CutOverOptions, Switch};
 use crate::cursor::Cursor;
-use crate::{Error, Etcd, Presence};
+use crate::{Error, Etcd, ProbeOutcome};
 
 /// The pause between two rounds of probes, during and after the switch command.
 const PAUSE_DURING: Duration = Duration::from_millis(250);
@@ -29,7 +29,7 @@ pub const PAUSE_AFTER: Duration = Duration::from_millis(50);
 const GRACE: Duration = Duration::from_secs(2);
 
 /// The responses at all addresses of etcd.
-pub struct ProbeResults(pub Vec<(String, Presence)>);
+pub struct ProbeResults(pub Vec<(String, ProbeOutcome)>);
 
 /// The state of etcd after the switch.
 pub enum SwitchOutcome {
@@ -45,29 +45,29 @@ pub enum SwitchOutcome {
 
 impl ProbeResults {
     pub async fn collect(etcd: &impl Etcd, urls: &[String]) -> Self {
-        let presences = join_all(urls.iter().map(|url| etcd.probe(url))).await;
-        Self(urls.iter().cloned().zip(presences).collect())
+        let outcomes = join_all(urls.iter().map(|url| etcd.probe(url))).await;
+        Self(urls.iter().cloned().zip(outcomes).collect())
     }
 
     pub fn has_member(&self) -> bool {
-        self.0.iter().any(|(_, presence)| matches!(presence, Presence::Member(_)))
+        self.0.iter().any(|(_, outcome)| matches!(outcome, ProbeOutcome::Member(_)))
     }
 
     /// Returns whether a member that does not respond may be shutting down.
     pub fn may_be_stopping(&self, assume_stopped: bool) -> bool {
-        self.0.iter().any(|(_, presence)| match presence {
-            Presence::Member(_) => false,
-            Presence::Unclear(_) => !assume_stopped,
-            Presence::Other(_) | Presence::Closed => true,
+        self.0.iter().any(|(_, outcome)| match outcome {
+            ProbeOutcome::Member(_) => false,
+            ProbeOutcome::Unclear(_) => !assume_stopped,
+            ProbeOutcome::OtherCluster(_) | ProbeOutcome::Closed => true,
         })
     }
 
     /// Describes the addresses at which a member responds or may be running.
     pub fn obstacles(&self, assume_stopped: bool) -> Vec<String> {
-        let obstacle = |(url, presence): &(String, Presence)| match presence {
-            Presence::Member(_) => Some(format!("etcd still responds at {url}")),
-            Presence::Unclear(why) if !assume_stopped => Some(unclear(url, why)),
-            Presence::Unclear(_) | Presence::Other(_) | Presence::Closed => None,
+        let obstacle = |(url, outcome): &(String, ProbeOutcome)| match outcome {
+            ProbeOutcome::Member(_) => Some(format!("etcd still responds at {url}")),
+            ProbeOutcome::Unclear(why) if !assume_stopped => Some(unclear(url, why)),
+            ProbeOutcome::Unclear(_) | ProbeOutcome::OtherCluster(_) | ProbeOutcome::Closed => None,
         };
         self.0.iter().filter_map(obstacle).collect()
     }
@@ -95,8 +95,10 @@ impl ProbeResults {
     /// Returns a URL at which neither etcd nor the cluster with the ID `target` responds.
     fn misdirected(&self, target: u64) -> Option<&String> {
         // The ID 0 means that it is unknown.
-        let is_wrong =
-            |found: &Presence| matches!(found, Presence::Other(id) if ![0, target].contains(id));
+        let is_wrong = |found: &ProbeOutcome| match found {
+            ProbeOutcome::OtherCluster(id) => ![0, target].contains(id),
+            _ => false,
+        };
         self.0.iter().find(|(_, found)| is_wrong(found)).map(|(url, _)| url)
     }
 
@@ -104,7 +106,7 @@ impl ProbeResults {
     fn is_beyond(&self, revision: u64) -> bool {
         self.0
             .iter()
-            .any(|(_, presence)| matches!(presence, Presence::Member(at) if *at > revision))
+            .any(|(_, outcome)| matches!(outcome, ProbeOutcome::Member(at) if *at > revision))
     }
 }
 

@@ -3,8 +3,8 @@
 //! A *migration* uses it to copy etcd's data into Holdfast. In its last step, the *cut-over*, etcd
 //! is stopped and Holdfast takes its place.
 //!
-//! `Networks` opens plaintext or TLS connections. A `Link` is the connection to one member, with
-//! the token and the expected cluster ID. `F` is the type of the temporary file for a snapshot.
+//! `Networks` opens plaintext or TLS connections. A `MemberConnection` also has the token and the
+//! expected cluster ID. `F` is the type of the temporary file for a snapshot.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::io::{self, Write};
@@ -27,12 +27,13 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::link::{
-    self, Address, Link, Networks, REQUEST_MAX, RESPONSE_BYTES_MAX, TRANSFER_MAX, describe, within,
+    self, Address, MemberConnection, Networks, REQUEST_MAX, RESPONSE_BYTES_MAX, TRANSFER_MAX,
+    describe, within,
 };
-use super::shutdown::{Monitor, listening};
+use super::shutdown::{ShutdownMonitor, listening};
 use super::{
-    ALL_KEYS, AuthState, Etcd, Identity, Presence, Reception, WatchStream, inquiry, probe,
-    rehearsal, version_of,
+    ALL_KEYS, AuthState, ConnectionTest, Etcd, Identity, ProbeOutcome, WatchStream,
+    connection_test, limit_discovery, probe, version_of,
 };
 use crate::{Error, Result, SourceSettings};
 
@@ -61,7 +62,7 @@ pub struct EtcdClient<F> {
     /// The peer URLs in the last member list.
     peers: RefCell<Vec<String>>,
     /// Watches the members during a cut-over, to detect when they have exited.
-    monitor: OnceCell<Monitor>,
+    monitor: OnceCell<ShutdownMonitor>,
     /// A TLS server name under which Holdfast serves the keyspace that replaces etcd.
     server_name: OnceCell<String>,
     temporary_file: fn() -> io::Result<F>,
@@ -108,7 +109,7 @@ impl<F: Source + Write + 'static> EtcdClient<F> {
     async fn call<T>(
         &self,
         limit: Duration,
-        request: impl AsyncFn(&Link) -> Result<T, Status>,
+        request: impl AsyncFn(&MemberConnection) -> Result<T, Status>,
     ) -> Result<T> {
         let mut failures = Vec::new();
         let members = self.members.borrow().len();
@@ -125,12 +126,12 @@ impl<F: Source + Write + 'static> EtcdClient<F> {
     async fn attempt<T>(
         &self,
         limit: Duration,
-        request: &impl AsyncFn(&Link) -> Result<T, Status>,
+        request: &impl AsyncFn(&MemberConnection) -> Result<T, Status>,
     ) -> Result<T> {
         let index = self.current.get();
         let (address, channel) = self.members.borrow()[index].clone();
         let token = self.token.borrow().clone();
-        let mut link = Link { channel, token, cluster_id: self.cluster_id.get() };
+        let mut link = MemberConnection { channel, token, cluster_id: self.cluster_id.get() };
         let mut result = within(limit, Box::pin(request(&link))).await;
         if let Some(credentials) = &self.credentials
             && result.as_ref().is_err_and(is_about_identity)
@@ -151,7 +152,11 @@ impl<F: Source + Write + 'static> EtcdClient<F> {
         Err(error)
     }
 
-    async fn log_in(&self, link: &mut Link, credentials: &Credentials) -> Result<(), Status> {
+    async fn log_in(
+        &self,
+        link: &mut MemberConnection,
+        credentials: &Credentials,
+    ) -> Result<(), Status> {
         let _guard = self.login.lock().await;
         let rejected = link.token.take();
         if *self.token.borrow() == rejected {
@@ -247,7 +252,7 @@ impl<F: Source + Write + 'static> Etcd for EtcdClient<F> {
     }
 
     async fn snapshot(&self) -> Result<Snapshot> {
-        let download = async |link: &Link| match (self.temporary_file)() {
+        let download = async |link: &MemberConnection| match (self.temporary_file)() {
             Ok(mut file) => Ok(link.download(&mut file).await?.map(|()| file)),
             Err(error) => Ok(Err(error)),
         };
@@ -266,7 +271,7 @@ impl<F: Source + Write + 'static> Etcd for EtcdClient<F> {
             fragment,
             ..pb::WatchCreateRequest::default()
         };
-        let open = async |link: &Link| {
+        let open = async |link: &MemberConnection| {
             // It renews an expired token, which a watch would report only as text.
             link.barrier().await?;
             let creates = stream::iter([create.clone()]);
@@ -341,9 +346,9 @@ impl<F: Source + Write + 'static> Etcd for EtcdClient<F> {
             match client.auth_status(link.request(pb::AuthStatusRequest {})).await {
                 Ok(status) => {
                     let pb::AuthStatusResponse { enabled, auth_revision, .. } = status.into_inner();
-                    Ok(AuthState::Counted { is_enabled: enabled, revision: auth_revision })
+                    Ok(AuthState::Versioned { is_enabled: enabled, revision: auth_revision })
                 }
-                Err(status) if status.code() == Code::Unimplemented => Ok(AuthState::Opaque),
+                Err(status) if status.code() == Code::Unimplemented => Ok(AuthState::Unversioned),
                 Err(status) => Err(status),
             }
         })
@@ -351,7 +356,7 @@ impl<F: Source + Write + 'static> Etcd for EtcdClient<F> {
     }
 
     async fn alarms(&self) -> Result<Vec<u64>> {
-        let list = async |link: &Link| alarm(link, AlarmAction::Get, 0).await;
+        let list = async |link: &MemberConnection| alarm(link, AlarmAction::Get, 0).await;
         let alarms = self.call(REQUEST_MAX, list).await?.into_iter();
         let corrupt = alarms.filter(|alarm| alarm.alarm() == AlarmType::Corrupt);
         Ok(corrupt.map(|alarm| alarm.member_id).collect())
@@ -359,26 +364,26 @@ impl<F: Source + Write + 'static> Etcd for EtcdClient<F> {
 
     async fn set_alarm(&self, member_id: u64, is_raised: bool) -> Result<()> {
         let action = if is_raised { AlarmAction::Activate } else { AlarmAction::Deactivate };
-        let set = async |link: &Link| alarm(link, action, member_id).await;
+        let set = async |link: &MemberConnection| alarm(link, action, member_id).await;
         self.attempt(REQUEST_MAX, &set).await.map(drop)
     }
 
-    async fn probe(&self, url: &str) -> Presence {
+    async fn probe(&self, url: &str) -> ProbeOutcome {
         match self.networks.address(url) {
             Ok(address) => {
                 let alias = self.server_name.get().and_then(|host| {
                     let url = format!("https://{host}:443");
-                    rehearsal::redirected(&self.networks, &url, &address.authority).ok()
+                    connection_test::redirected(&self.networks, &url, &address.authority).ok()
                 });
                 let monitor = self.monitor.get();
                 Box::pin(probe::probe(&address, alias, self.cluster_id.get(), monitor)).await
             }
-            Err(error) => Presence::Unclear(error.to_string()),
+            Err(error) => ProbeOutcome::Unclear(error.to_string()),
         }
     }
 
     async fn settings(&self) -> Result<SourceSettings> {
-        self.call(TRANSFER_MAX, inquiry::settings).await
+        self.call(TRANSFER_MAX, limit_discovery::settings).await
     }
 
     async fn version(&self) -> Result<String> {
@@ -398,7 +403,7 @@ impl<F: Source + Write + 'static> Etcd for EtcdClient<F> {
     async fn monitor(&self, urls: &[String]) {
         if self.monitor.get().is_none() {
             let peers = self.peers.borrow().clone();
-            let monitor = Monitor::new(&*self.networks.plain, &peers).await;
+            let monitor = ShutdownMonitor::new(&*self.networks.plain, &peers).await;
             self.monitor.get_or_init(|| monitor);
             join_all(urls.iter().map(|url| self.probe(url))).await;
         }
@@ -411,8 +416,13 @@ impl<F: Source + Write + 'static> Etcd for EtcdClient<F> {
         }
     }
 
-    async fn rehearse(&self, url: &str, port: &str, keyspace: &str) -> Result<Reception> {
-        Box::pin(rehearsal::rehearse(&self.networks, url, port, keyspace)).await
+    async fn test_connection(
+        &self,
+        url: &str,
+        port: &str,
+        keyspace: &str,
+    ) -> Result<ConnectionTest> {
+        Box::pin(connection_test::test_connection(&self.networks, url, port, keyspace)).await
     }
 }
 
@@ -421,7 +431,7 @@ fn is_loopback(url: &str) -> bool {
 }
 
 async fn alarm(
-    link: &Link,
+    link: &MemberConnection,
     action: AlarmAction,
     member_id: u64,
 ) -> Result<Vec<pb::AlarmMember>, Status> {

@@ -65,7 +65,7 @@ pub struct Address {
 
 /// A connection, with the token and the cluster ID that apply to its next request.
 #[derive(Clone, Debug)]
-pub struct Link {
+pub struct MemberConnection {
     pub channel: Channel,
     pub token: Option<MetadataValue<Ascii>>,
     /// The ID that responses must have, or 0 for any.
@@ -115,7 +115,7 @@ impl Address {
     }
 }
 
-impl Link {
+impl MemberConnection {
     /// Wraps a message. A member without a leader rejects it, and ends its stream.
     pub fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);

@@ -4,10 +4,10 @@
 //! or nothing responds there.
 
 mod client;
-mod inquiry;
+mod connection_test;
+mod limit_discovery;
 mod link;
 mod probe;
-mod rehearsal;
 mod shutdown;
 
 use std::time::Duration;
@@ -48,30 +48,30 @@ pub enum AuthState {
     /// There are no users and no roles.
     Empty,
     /// The status of etcd 3.5 and later.
-    Counted {
+    Versioned {
         /// Whether clients must authenticate.
         is_enabled: bool,
         /// The number that every change of a user or role raises.
         revision: u64,
     },
     /// There are users or roles, and only a snapshot shows whether they have changed.
-    Opaque,
+    Unversioned,
 }
 
 impl AuthState {
     /// Whether clients may have to authenticate. etcd 3.4 does not reveal that.
     pub(crate) fn may_be_enabled(self) -> bool {
-        matches!(self, Self::Opaque | Self::Counted { is_enabled: true, .. })
+        matches!(self, Self::Unversioned | Self::Versioned { is_enabled: true, .. })
     }
 }
 
 /// The result of contacting one address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Presence {
+pub enum ProbeOutcome {
     /// A member of the cluster responds, and has this revision, or 0 if it is not known.
     Member(u64),
     /// Another cluster responds, such as Holdfast. It has this ID, or 0 if that is not known.
-    Other(u64),
+    OtherCluster(u64),
     /// The connection is refused or closed.
     Closed,
     /// The given failure proves nothing: a member may still serve other clients.
@@ -80,7 +80,7 @@ pub enum Presence {
 
 /// The result of a trial connection to a port of Holdfast, made as a client of etcd would.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Reception {
+pub enum ConnectionTest {
     /// This machine cannot open a TCP connection, although clients may be able to.
     Unreachable,
     /// The handshake or the request fails for the given reason.
@@ -130,7 +130,7 @@ pub trait Etcd {
     /// Raises or disarms a `CORRUPT` alarm, in one attempt. After an error, the outcome is unknown.
     async fn set_alarm(&self, member_id: u64, is_raised: bool) -> Result<()>;
     /// Finds out what responds at `url`. It needs neither a leader nor a token.
-    async fn probe(&self, url: &str) -> Presence;
+    async fn probe(&self, url: &str) -> ProbeOutcome;
     /// Returns the limits and the size of one member. It executes only reads.
     async fn settings(&self) -> Result<SourceSettings>;
     /// Returns the version of one member, such as `3.5.16`.
@@ -146,7 +146,12 @@ pub trait Etcd {
     async fn running(&self, idle_max: Duration) -> Vec<String>;
     /// Makes a trial connection to `port` of Holdfast, with the server name of `url` and the
     /// certificates for etcd. Returns [`crate::Error::Invalid`] if the URL is malformed.
-    async fn rehearse(&self, url: &str, port: &str, keyspace: &str) -> Result<Reception>;
+    async fn test_connection(
+        &self,
+        url: &str,
+        port: &str,
+        keyspace: &str,
+    ) -> Result<ConnectionTest>;
 }
 
 /// Converts a key of etcd. Lease IDs keep their bits, and a deletion has version 0.

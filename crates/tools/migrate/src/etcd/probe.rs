@@ -1,8 +1,8 @@
 //! Probes whether a member of etcd still responds at an address, so that a migration knows when
-//! etcd has stopped. The result is a [`Presence`]: `Member` with its revision, `Other` with the ID
-//! of another cluster (0 if either is unknown), `Closed` if nothing accepts connections, or
-//! `Unclear` with the error. The other cluster is usually Holdfast, whose keyspace is *suspended*
-//! (rejects clients) until the migration finishes.
+//! etcd has stopped. The result is a [`ProbeOutcome`]: `Member` with its revision, `OtherCluster`
+//! with the ID of another cluster (0 if either is unknown), `Closed` if nothing accepts
+//! connections, or `Unclear` with the error. The other cluster is usually Holdfast, whose keyspace
+//! is *suspended* (rejects clients) until the migration finishes.
 //!
 //! Each probe opens new connections, because an old one would not follow a change of DNS or of a
 //! forwarder (a TCP proxy). Only a refused or closed connection, or the response of another
@@ -18,9 +18,9 @@ use holdfast_wire::etcd::etcdserverpb::{MemberListRequest, ResponseHeader, Watch
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::{Request, Status};
 
-use super::Presence;
+use super::ProbeOutcome;
 use super::link::{self, Address, describe};
-use super::shutdown::Monitor;
+use super::shutdown::ShutdownMonitor;
 
 const PROBE_MAX: Duration = Duration::from_secs(3);
 /// The period at which a stream that is kept repeats its request, to show that the member is alive.
@@ -35,30 +35,31 @@ pub async fn probe(
     address: &Address,
     alias: Option<Address>,
     cluster_id: u64,
-    monitor: Option<&Monitor>,
-) -> Presence {
+    monitor: Option<&ShutdownMonitor>,
+) -> ProbeOutcome {
     let probe = async {
-        match greet(address).await {
+        match await_first_byte(address).await {
             Ok(()) => identify(address, cluster_id, monitor).await,
-            Err(error) if is_closed(&error) => Presence::Closed,
+            Err(error) if is_closed(&error) => ProbeOutcome::Closed,
             Err(error) => {
                 if let Some(alias) = alias.filter(|_| error.kind() == io::ErrorKind::InvalidData)
-                    && let Presence::Other(_) = identify(&alias, cluster_id, None).await
+                    && let ProbeOutcome::OtherCluster(_) = identify(&alias, cluster_id, None).await
                 {
                     // Omit the ID: it would suggest that clients reach the keyspace, although their
                     // handshake fails.
-                    return Presence::Other(0);
+                    return ProbeOutcome::OtherCluster(0);
                 }
-                Presence::Unclear(error.to_string())
+                ProbeOutcome::Unclear(error.to_string())
             }
         }
     };
-    let timed_out = |_| Presence::Unclear(format!("no response within {} s", PROBE_MAX.as_secs()));
+    let timed_out =
+        |_| ProbeOutcome::Unclear(format!("no response within {} s", PROBE_MAX.as_secs()));
     timeout(PROBE_MAX, probe).await.unwrap_or_else(timed_out)
 }
 
 /// Waits for the first byte of a server. A forwarder without a target accepts, and then closes.
-async fn greet(address: &Address) -> io::Result<()> {
+async fn await_first_byte(address: &Address) -> io::Result<()> {
     let mut stream = address.net.connect(&address.authority).await?;
     stream.write_all(PREFACE).await?;
     stream.flush().await?;
@@ -72,11 +73,15 @@ fn is_closed(error: &io::Error) -> bool {
 
 /// Requests the cluster ID. The response to a watch has it even if the caller has no token. If the
 /// stream fails, as it does at a learner or a node without a leader, the member list is tried.
-async fn identify(address: &Address, cluster_id: u64, monitor: Option<&Monitor>) -> Presence {
+async fn identify(
+    address: &Address,
+    cluster_id: u64,
+    monitor: Option<&ShutdownMonitor>,
+) -> ProbeOutcome {
     let classify = |header: Option<ResponseHeader>| {
         header.filter(|header| header.cluster_id != 0).map(|header| match header.cluster_id {
-            id if id == cluster_id => Presence::Member(header.revision.cast_unsigned()),
-            id => Presence::Other(id),
+            id if id == cluster_id => ProbeOutcome::Member(header.revision.cast_unsigned()),
+            id => ProbeOutcome::OtherCluster(id),
         })
     };
     let channel = address.channel();
@@ -90,24 +95,25 @@ async fn identify(address: &Address, cluster_id: u64, monitor: Option<&Monitor>)
         });
         let creates = stream::iter([create]).chain(heartbeats);
         let mut stream = link::watch(channel.clone(), creates, Request::new(())).await?;
-        let presence = classify(stream.next().await.transpose()?.and_then(|first| first.header));
-        if let (Some(Presence::Member(_)), Some(monitor)) = (&presence, monitor) {
+        let probe_outcome =
+            classify(stream.next().await.transpose()?.and_then(|first| first.header));
+        if let (Some(ProbeOutcome::Member(_)), Some(monitor)) = (&probe_outcome, monitor) {
             monitor.offer(&address.url, stream);
         }
-        presence.ok_or_else(|| Status::unknown("the response has no cluster ID"))
+        probe_outcome.ok_or_else(|| Status::unknown("the response has no cluster ID"))
     };
     let failure = match watched.await {
-        Ok(presence) => return presence,
-        Err(status) if is_of_suspended_keyspace(&status) => return Presence::Other(0),
+        Ok(probe_outcome) => return probe_outcome,
+        Err(status) if is_of_suspended_keyspace(&status) => return ProbeOutcome::OtherCluster(0),
         Err(status) => status,
     };
     match ClusterClient::new(channel).member_list(MemberListRequest::default()).await {
         Ok(listed) => classify(listed.into_inner().header),
-        Err(status) => is_of_suspended_keyspace(&status).then_some(Presence::Other(0)),
+        Err(status) => is_of_suspended_keyspace(&status).then_some(ProbeOutcome::OtherCluster(0)),
     }
     .unwrap_or_else(|| match failure.message().contains("learner") {
-        true => Presence::Member(0),
-        false => Presence::Unclear(describe(&failure)),
+        true => ProbeOutcome::Member(0),
+        false => ProbeOutcome::Unclear(describe(&failure)),
     })
 }
 

@@ -24,14 +24,14 @@ const CLOSE_MAX: Duration = Duration::from_millis(100);
 
 /// Watches the members of the etcd that is being migrated, through open gRPC streams and their peer
 /// ports.
-pub struct Monitor {
+pub struct ShutdownMonitor {
     /// By client URL, with the time since their last response.
     streams: RefCell<BTreeMap<String, (Responses, Stopwatch)>>,
     /// The peer URLs that accepted a connection while etcd was running.
     peers: Vec<String>,
 }
 
-impl Monitor {
+impl ShutdownMonitor {
     pub async fn new(net: &dyn Net, peers: &[String]) -> Self {
         Self { streams: RefCell::default(), peers: listening(net, peers).await }
     }

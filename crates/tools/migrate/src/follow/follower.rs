@@ -18,8 +18,8 @@ use futures_util::{FutureExt, StreamExt};
 use holdfast_runtime::{Deadline, sleep, timeout};
 use holdfast_wire::v1::ImportRequest;
 
-use super::revisions::Revisions;
-use crate::copy::{BATCH_BYTES_MAX, Copy};
+use super::revisions::RevisionAssembler;
+use crate::copy::{BATCH_BYTES_MAX, KeyspaceCopy};
 use crate::cursor::Cursor;
 use crate::destination::{self, Destination};
 use crate::etcd::ALL_KEYS;
@@ -38,7 +38,7 @@ const REMEDY: &str = "delete these keys in etcd, compact its history, and run th
 
 pub struct Follower<'a, E, D> {
     pub etcd: &'a E,
-    pub copy: Copy<'a, D>,
+    pub copy: KeyspaceCopy<'a, D>,
     observer: &'a dyn Observer,
     /// The TTLs of the leases that the copy has.
     pub(super) leases: BTreeMap<u64, u64>,
@@ -48,9 +48,9 @@ pub struct Follower<'a, E, D> {
     watch: Option<WatchStream>,
     /// Whether the watch is opened without fragments, because one with them has stalled. The time
     /// that etcd takes for a fragment grows with the square of its events.
-    wants_whole: bool,
+    is_unfragmented: bool,
     /// Assembles the events of the watch into whole revisions.
-    revisions: Revisions,
+    revisions: RevisionAssembler,
     /// The revision up to which this process has compacted the copy, at least 1.
     compacted: u64,
     /// Whether the user was warned that only the last change of a key in a revision is kept.
@@ -59,7 +59,11 @@ pub struct Follower<'a, E, D> {
 
 impl<'a, E: Etcd, D: Destination> Follower<'a, E, D> {
     /// Continues a copy that this process owns.
-    pub async fn new(etcd: &'a E, copy: Copy<'a, D>, observer: &'a dyn Observer) -> Result<Self> {
+    pub async fn new(
+        etcd: &'a E,
+        copy: KeyspaceCopy<'a, D>,
+        observer: &'a dyn Observer,
+    ) -> Result<Self> {
         let leases = destination::leases(copy.destination, &copy.keyspace_ref).await?;
         Ok(Self {
             etcd,
@@ -68,8 +72,8 @@ impl<'a, E: Etcd, D: Destination> Follower<'a, E, D> {
             leases: leases.iter().map(|lease| (lease.id, lease.ttl_ms)).collect(),
             touched: BTreeSet::new(),
             watch: None,
-            wants_whole: false,
-            revisions: Revisions::default(),
+            is_unfragmented: false,
+            revisions: RevisionAssembler::default(),
             compacted: 1,
             has_reported_superseded: false,
         })
@@ -102,12 +106,12 @@ impl<'a, E: Etcd, D: Destination> Follower<'a, E, D> {
         let mut deadline = Deadline::after(RETRY_LIMIT);
         while self.revision() < target {
             let before = self.revision();
-            let wait = if self.wants_whole { WHOLE_RESPONSE_MAX } else { WATCH_IDLE_MAX };
+            let wait = if self.is_unfragmented { WHOLE_RESPONSE_MAX } else { WATCH_IDLE_MAX };
             let stepped = self.step(wait).await;
             // After a stall, try the other kind of watch. After progress, go back to fragments.
-            self.wants_whole = match stepped {
-                Ok(true) => self.wants_whole && self.revision() == before,
-                Ok(false) => !self.wants_whole,
+            self.is_unfragmented = match stepped {
+                Ok(true) => self.is_unfragmented && self.revision() == before,
+                Ok(false) => !self.is_unfragmented,
                 Err(_) => false,
             };
             let failure = match stepped {
@@ -130,7 +134,7 @@ impl<'a, E: Etcd, D: Destination> Follower<'a, E, D> {
     }
 
     /// Keeps following while `work` runs, so that the copy does not fall behind.
-    pub async fn alongside<T>(&mut self, work: impl Future<Output = Result<T>>) -> Result<T> {
+    pub async fn follow_during<T>(&mut self, work: impl Future<Output = Result<T>>) -> Result<T> {
         // An import is never canceled, because that would leave the cursor unknown.
         let is_done = Cell::new(false);
         let following = async {
@@ -154,9 +158,9 @@ impl<'a, E: Etcd, D: Destination> Follower<'a, E, D> {
         let mut watch = match self.watch.take() {
             Some(watch) => watch,
             None => {
-                // The watch starts at the last copied revision, which must have the digest `check`.
-                self.revisions = Revisions::after(self.revision(), self.copy.cursor.check);
-                self.etcd.watch(self.revision(), !self.wants_whole).await?
+                // The watch starts at the last copied revision, whose digest must match.
+                self.revisions = RevisionAssembler::after(self.revision(), self.copy.cursor.digest);
+                self.etcd.watch(self.revision(), !self.is_unfragmented).await?
             }
         };
         let mut next = timeout(wait, watch.next()).await.ok();
@@ -227,7 +231,7 @@ impl<'a, E: Etcd, D: Destination> Follower<'a, E, D> {
                 batch.push(change);
                 next.position += 1;
             }
-            (next.revision, next.position, next.check) = (revision.number, 0, revision.check);
+            (next.revision, next.position, next.digest) = (revision.number, 0, revision.digest);
         }
         if next.revision > self.revision() { self.flush(&next, &mut batch).await } else { Ok(()) }
     }

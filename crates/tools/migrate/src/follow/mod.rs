@@ -4,9 +4,8 @@
 //! clients, until a *cut-over* replaces etcd and *resumes* it. One process owns the copy at a time,
 //! and others wait as standbys.
 //!
-//! A `Session` is one process's attempts to own the copy. Each poll returns `Own` with the
-//! `Follower` that updates the copy, `Wait` while another process owns it, or `Resumed` once it
-//! serves clients.
+//! Each process has an `OwnershipPoller`. A poll returns `Own` with the `Follower` that updates the
+//! copy, `Wait` while another process owns it, or `Resumed` once it serves clients.
 
 mod follower;
 mod revisions;
@@ -17,16 +16,16 @@ use std::time::Duration;
 
 use holdfast_runtime::{Deadline, sleep};
 
-use crate::copy::{Existing, State};
-use crate::cursor::Origin;
-use crate::cut_over::alarm::Tag;
+use crate::copy::{Existing, KeyspaceState};
+use crate::cursor::CopySource;
+use crate::cut_over::alarm::AlarmPrefix;
 use crate::destination::Destination;
 use crate::retry::RETRY_LIMIT;
 use crate::{Error, Etcd, Identity, Observer, Result, Step};
 
 pub(crate) use follower::Follower;
 use follower::LINGER;
-pub(crate) use session::{Ownership, STANDBY_PAUSE, Session};
+pub(crate) use session::{Ownership, OwnershipPoller, STANDBY_PAUSE};
 
 /// The time between two checks of etcd's revision and compaction.
 const ROUND: Duration = Duration::from_secs(1);
@@ -66,7 +65,7 @@ pub struct FollowPlan {
     pub warnings: Vec<String>,
     /// A cut-over blocks etcd's writes by raising an alarm there. This is the prefix of the alarm's
     /// ID, which identifies this keyspace.
-    pub(crate) tag: Tag,
+    pub(crate) alarm_prefix: AlarmPrefix,
 }
 
 /// The result of [`follow`].
@@ -86,12 +85,12 @@ pub async fn plan_follow<E: Etcd, D: Destination>(
     migration: Migration<'_, E, D>,
 ) -> Result<FollowPlan> {
     let Migration { etcd, destination, .. } = migration;
-    let state = State::of(destination).await?;
+    let state = KeyspaceState::of(destination).await?;
     let identity = etcd.identify().await?;
     // From now on, responses of any other etcd cluster are rejected.
     etcd.pin(&identity);
     // Refuses a keyspace with data of its own, or with a copy of another source.
-    let existing = state.admit(destination, Origin::Etcd(identity.cluster_id)).await?;
+    let existing = state.check_usable(destination, CopySource::Etcd(identity.cluster_id)).await?;
     let cluster = destination.cluster().await?;
     let is_exposed = !cluster.has_users && etcd.auth_state().await?.may_be_enabled();
     let warning = "etcd has users, but the Holdfast cluster has none, so until the cut-over anyone \
@@ -103,8 +102,8 @@ pub async fn plan_follow<E: Etcd, D: Destination>(
         // A proxy may reject the requests, which the migration itself does not need.
         Err(error) => warnings.push(format!("etcd's limits were not compared: {error}")),
     }
-    let tag = Tag::of(&cluster, destination.name());
-    Ok(FollowPlan { identity, revision: etcd.revision().await?, existing, warnings, tag })
+    let alarm_prefix = AlarmPrefix::of(&cluster, destination.name());
+    Ok(FollowPlan { identity, revision: etcd.revision().await?, existing, warnings, alarm_prefix })
 }
 
 /// Follows etcd until the keyspace is resumed, and waits indefinitely for a side that is
@@ -118,11 +117,11 @@ pub async fn follow<E: Etcd, D: Destination>(
     is_once: bool,
 ) -> Result<Followed> {
     // `false`: this process is not a cut-over.
-    let mut session = Session::new(migration, plan.identity.cluster_id, false);
+    let mut poller = OwnershipPoller::new(migration, plan.identity.cluster_id, false);
     let mut failing_until: Option<Deadline> = None;
     loop {
         // Each variant other than `Own` has the revision of the copy.
-        let result = match session.poll().await {
+        let result = match poller.poll().await {
             Ok(Ownership::Resumed(revision)) => return Ok(Followed { revision, is_resumed: true }),
             Ok(Ownership::Wait(revision)) if is_once && revision >= plan.revision => {
                 Ok(Some(revision))
@@ -134,7 +133,7 @@ pub async fn follow<E: Etcd, D: Destination>(
             Ok(Ownership::Own(mut follower)) if is_once => once(&mut follower).await.map(Some),
             Ok(Ownership::Own(mut follower)) => {
                 let caught_up = || {
-                    session.caught_up();
+                    poller.caught_up();
                     failing_until = None;
                 };
                 maintain(&mut follower, migration.observer, caught_up).await.map(|()| None)
@@ -145,7 +144,7 @@ pub async fn follow<E: Etcd, D: Destination>(
             Ok(Some(revision)) => return Ok(Followed { revision, is_resumed: false }),
             Ok(None) => Ok(()),
             // Returns the error unless the next poll can recover from it.
-            Err(error) => session.recover(error).await,
+            Err(error) => poller.recover(error).await,
         };
         match recovered {
             Ok(()) => failing_until = None,

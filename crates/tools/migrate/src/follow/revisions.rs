@@ -14,7 +14,7 @@ use holdfast_wire::v1::KeyVersion;
 use crate::error::quoted;
 use crate::etcd::version_of;
 use crate::limits::{RECORD_OVERHEAD_BYTES, size};
-use crate::survey::hash;
+use crate::scan::hash;
 use crate::{Error, Result};
 
 /// The size above which a revision is not held in memory. A snapshot is taken instead.
@@ -28,13 +28,13 @@ pub struct Revision {
     pub changes: Vec<KeyVersion>,
     /// The number of changes that a later one of the same key replaces.
     pub superseded: u64,
-    /// The sum of the hashes of the puts, its *digest*.
-    pub check: u64,
+    /// The sum of the hashes of the puts.
+    pub digest: u64,
 }
 
 /// The state of the assembly.
 #[derive(Debug, Default)]
-pub struct Revisions {
+pub struct RevisionAssembler {
     /// The last complete revision.
     last: u64,
     /// The expected digest of the revision at which the watch starts, until it has been seen.
@@ -46,10 +46,10 @@ pub struct Revisions {
     pub ready: VecDeque<Revision>,
 }
 
-impl Revisions {
-    /// Prepares for a watch that starts at `last`, whose digest is `check` unless that is 0.
-    pub fn after(last: u64, check: u64) -> Self {
-        Self { last, overlap: Some(check), ..Self::default() }
+impl RevisionAssembler {
+    /// Prepares for a watch that starts at `last`, which must have `digest` unless that is 0.
+    pub fn after(last: u64, digest: u64) -> Self {
+        Self { last, overlap: Some(digest), ..Self::default() }
     }
 
     /// Adds a response, and returns the size of its events.
@@ -96,7 +96,7 @@ impl Revisions {
         let revision = Revision::of(std::mem::take(&mut self.open));
         let (number, last) = (revision.number, self.last);
         let overlap = self.overlap.take();
-        let seen = if number == last { revision.check } else { 0 };
+        let seen = if number == last { revision.digest } else { 0 };
         if overlap.is_some_and(|expected| expected != 0 && expected != seen) {
             return Err(Error::Mismatch(format!(
                 "revision {last} of etcd differs from the one that was copied, so etcd was \
@@ -128,7 +128,7 @@ impl Revision {
         let mut changes: Vec<KeyVersion> = last.collect();
         changes.reverse();
         let puts = changes.iter().filter(|change| change.version > 0);
-        let check = puts.map(hash).fold(0, u64::wrapping_add);
-        Self { number, superseded: (count - changes.len()) as u64, changes, check }
+        let digest = puts.map(hash).fold(0, u64::wrapping_add);
+        Self { number, superseded: (count - changes.len()) as u64, changes, digest }
     }
 }

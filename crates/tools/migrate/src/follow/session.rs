@@ -9,7 +9,7 @@
 //! migration: `Loading` while a snapshot is imported, `Switched` once etcd has stopped, and
 //! `Discarded` if the copy was abandoned. The `destination` is the client of the Holdfast cluster.
 //!
-//! The keyspace's `State` is `Missing`, `Copy` if it has a cursor, or else `Other`. A copy is
+//! The `KeyspaceState` is `Missing`, `Copy` if it has a cursor, or else `NoCursor`. A copy is
 //! *suspended* (it rejects clients) until it is *resumed*. The `Follower` applies etcd's changes to
 //! it. The cursor's `sequence` rises with each write, and so shows that the owner is making
 //! progress.
@@ -19,13 +19,13 @@ use std::time::Duration;
 use holdfast_runtime::Deadline;
 
 use super::{Follower, Migration};
-use crate::copy::{Copy, State, revision_of};
-use crate::cursor::{Cursor, NO_OWNER, Origin, Stage};
+use crate::copy::{KeyspaceCopy, KeyspaceState, revision_of};
+use crate::cursor::{CopySource, Cursor, NO_OWNER, Stage};
 use crate::destination::Destination;
 use crate::limits::check_disks;
 use crate::load::load;
 use crate::retry::{RETRY_LIMIT, with_retries};
-use crate::survey::Survey;
+use crate::scan::SnapshotScan;
 use crate::{Error, Etcd, Result, Step};
 
 /// The time after which an owner that has work to do but stores nothing counts as dead.
@@ -46,10 +46,10 @@ pub enum Ownership<'a, E, D> {
 }
 
 /// One process's attempts to own the copy.
-pub struct Session<'a, E, D> {
+pub struct OwnershipPoller<'a, E, D> {
     migration: Migration<'a, E, D>,
     /// The etcd cluster that the copy must come from.
-    origin: Origin,
+    origin: CopySource,
     is_cut_over: bool,
     /// The ID of the keyspace in which a copy was last seen.
     seen: Option<u64>,
@@ -63,11 +63,11 @@ pub struct Session<'a, E, D> {
     restarts: usize,
 }
 
-impl<'a, E: Etcd, D: Destination> Session<'a, E, D> {
+impl<'a, E: Etcd, D: Destination> OwnershipPoller<'a, E, D> {
     pub fn new(migration: Migration<'a, E, D>, cluster_id: u64, is_cut_over: bool) -> Self {
         Self {
             migration,
-            origin: Origin::Etcd(cluster_id),
+            origin: CopySource::Etcd(cluster_id),
             is_cut_over,
             seen: None,
             watched: None,
@@ -80,16 +80,16 @@ impl<'a, E: Etcd, D: Destination> Session<'a, E, D> {
     /// Reads the state of the keyspace, and takes it over or fills it if this process may.
     pub async fn poll(&mut self) -> Result<Ownership<'a, E, D>> {
         let destination = self.migration.destination;
-        let state = State::of(destination).await?;
+        let state = KeyspaceState::of(destination).await?;
         match (state, self.seen) {
-            (State::Copy(copy), _) => self.join(copy).await,
+            (KeyspaceState::Copy(copy), _) => self.join(copy).await,
             (state, None) => {
                 // Refuses a keyspace with data of its own.
-                state.admit(destination, self.origin).await?;
+                state.check_usable(destination, self.origin).await?;
                 Box::pin(self.start(state)).await
             }
             // The cursor is gone, and the keyspace serves clients: a cut-over has completed.
-            (State::Other(keyspace_ref, status), Some(id))
+            (KeyspaceState::NoCursor(keyspace_ref, status), Some(id))
                 if !status.suspended
                     && (keyspace_ref.keyspace.id == id || revision_of(&status) > 1) =>
             {
@@ -105,7 +105,7 @@ impl<'a, E: Etcd, D: Destination> Session<'a, E, D> {
     pub async fn recover(&mut self, error: Error) -> Result<()> {
         match &error {
             // Another process has changed the copy.
-            Error::Overtaken => Ok(()),
+            Error::TakenOver => Ok(()),
             Error::Gap(reason) if self.restarts < RESTARTS_MAX => {
                 self.migration.observer.warn(&format!("{reason}; starting again from a snapshot"));
                 (self.has_gap, self.restarts) = (true, self.restarts + 1);
@@ -135,7 +135,7 @@ impl<'a, E: Etcd, D: Destination> Session<'a, E, D> {
     }
 
     /// Decides whether to take over an existing copy, start it again, or wait.
-    async fn join(&mut self, mut copy: Copy<'a, D>) -> Result<Ownership<'a, E, D>> {
+    async fn join(&mut self, mut copy: KeyspaceCopy<'a, D>) -> Result<Ownership<'a, E, D>> {
         let Migration { etcd, runner, observer, .. } = self.migration;
         copy.check_origin(self.origin)?;
         let is_first = self.seen.replace(copy.keyspace_ref.keyspace.id).is_none();
@@ -148,7 +148,7 @@ impl<'a, E: Etcd, D: Destination> Session<'a, E, D> {
                 return Err(Error::Failed("the copy was discarded by another command".into()));
             }
             Stage::Loading | Stage::Discarded if is_free || is_stalled => {
-                return Box::pin(self.start(State::Copy(copy))).await;
+                return Box::pin(self.start(KeyspaceState::Copy(copy))).await;
             }
             Stage::Loading | Stage::Discarded => return Ok(Ownership::Wait(0)),
             // etcd has been stopped, so there is nothing left to follow.
@@ -156,7 +156,7 @@ impl<'a, E: Etcd, D: Destination> Session<'a, E, D> {
             _ if has_gap => {
                 // Keeps the flag set, in case the download of the snapshot fails.
                 self.has_gap = true;
-                return Box::pin(self.start(State::Copy(copy))).await;
+                return Box::pin(self.start(KeyspaceState::Copy(copy))).await;
             }
             _ if is_free => true,
             _ if self.is_cut_over && cursor.is_cut_over && self.has_owned => {
@@ -184,22 +184,22 @@ impl<'a, E: Etcd, D: Destination> Session<'a, E, D> {
     }
 
     /// Fills the keyspace from a new snapshot. Nothing is changed until that has been checked.
-    async fn start(&mut self, state: State<'a, D>) -> Result<Ownership<'a, E, D>> {
+    async fn start(&mut self, state: KeyspaceState<'a, D>) -> Result<Ownership<'a, E, D>> {
         let Migration { etcd, destination, observer, runner } = self.migration;
         observer.step(Step::Download);
         let snapshot = with_retries(RETRY_LIMIT, async || etcd.snapshot().await).await?;
         observer.step(Step::Check);
         let settings = state.settings();
-        let survey = Survey::of(&snapshot, true, &settings).await?;
-        if !matches!(state, State::Copy(_)) {
-            check_disks(survey.contents.bytes, &settings, &destination.free_bytes().await?)?;
+        let scan = SnapshotScan::of(&snapshot, true, &settings).await?;
+        if !matches!(state, KeyspaceState::Copy(_)) {
+            check_disks(scan.contents.bytes, &settings, &destination.free_bytes().await?)?;
         }
         // Until the new copy exists, its absence is the work of this process.
         (self.seen, self.has_gap) = (None, false);
         let first = Cursor::new(self.origin, runner, self.is_cut_over);
         let mut copy = state.start(destination, first).await?;
         (self.seen, self.has_owned) = (Some(copy.keyspace_ref.keyspace.id), true);
-        load(&mut copy, &snapshot, &survey, observer).await?;
+        load(&mut copy, &snapshot, &scan, observer).await?;
         Ok(Ownership::Own(Box::new(Follower::new(etcd, copy, observer).await?)))
     }
 

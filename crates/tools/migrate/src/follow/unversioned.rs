@@ -6,8 +6,8 @@
 //!
 //! The *cut-over* is the last step of the migration, in which an etcd alarm blocks writes. The copy
 //! is stored in one *range* (shard). `AuthState` is what etcd's API reveals about its users: that
-//! there are none (`Empty`), a revision that counts their changes (`Counted`), or neither
-//! (`Opaque`).
+//! there are none (`Empty`), a revision that counts their changes (`Versioned`), or neither
+//! (`Unversioned`).
 
 use std::collections::BTreeSet;
 
@@ -42,8 +42,7 @@ impl<E: Etcd, D: Destination> Follower<'_, E, D> {
             is_thorough || is_unknown || touched.contains(id)
         };
         let wanted: Vec<u64> = listed.iter().filter(is_wanted).copied().collect();
-        // `alongside` keeps importing etcd's changes meanwhile.
-        let mut changed = self.alongside(read_leases(etcd, &wanted)).await?;
+        let mut changed = self.follow_during(read_leases(etcd, &wanted)).await?;
         changed.retain(|lease| self.leases.get(&lease.id) != Some(&lease.ttl_ms));
         store_leases(&mut self.copy, &changed).await?;
         self.leases.extend(changed.iter().map(|lease| (lease.id, lease.ttl_ms)));
@@ -119,7 +118,7 @@ impl<E: Etcd, D: Destination> Follower<'_, E, D> {
     /// Copies the users and roles if they differ.
     pub async fn copy_users(&mut self) -> Result<()> {
         let (destination, keyspace_ref) = (self.copy.destination, self.copy.keyspace_ref.clone());
-        match self.alongside(changed_users(self.etcd, destination, &keyspace_ref)).await? {
+        match self.follow_during(changed_users(self.etcd, destination, &keyspace_ref)).await? {
             None => Ok(()),
             etcd_auth => self.copy.add(ImportRequest { etcd_auth, ..<_>::default() }).await,
         }
@@ -144,13 +143,13 @@ async fn changed_users(
     let stored = destination::auth(destination, keyspace_ref).await?;
     let current = match with_retries(RETRY_LIMIT, async || etcd.auth_state().await).await? {
         AuthState::Empty => EtcdAuth { revision: stored.revision, ..EtcdAuth::default() },
-        AuthState::Counted { is_enabled, revision }
+        AuthState::Versioned { is_enabled, revision }
             if (is_enabled, revision) == (stored.enabled, stored.revision) =>
         {
             return Ok(None);
         }
         // The status has changed, or is not available as in etcd 3.4.
-        AuthState::Counted { .. } | AuthState::Opaque => {
+        AuthState::Versioned { .. } | AuthState::Unversioned => {
             with_retries(RETRY_LIMIT, async || etcd.snapshot().await).await?.auth()?
         }
     };

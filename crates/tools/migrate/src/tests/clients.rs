@@ -12,7 +12,8 @@ use super::cut_overs::OPTIONS;
 use super::fake_etcd::accepted;
 use super::{SECOND, World, assert_says};
 use crate::{
-    CutOver, CutOverOptions, Presence, Reception, Result, Tenancy, cut_over, plan_cut_over,
+    ConnectionTest, CutOver, CutOverOptions, ProbeOutcome, Result, TenantEndpoints, cut_over,
+    plan_cut_over,
 };
 
 impl World {
@@ -37,16 +38,16 @@ impl World {
 #[tokio::test(start_paused = true)]
 async fn plan_refuses_a_keyspace_that_clients_could_not_use() {
     let world = World::new();
-    let plan = async |reception| {
-        world.etcd.state.borrow_mut().reception = Some(reception);
+    let plan = async |test_result| {
+        world.etcd.state.borrow_mut().test_result = Some(test_result);
         let plan = plan_cut_over(world.migration(1), OPTIONS, Some(&[])).await;
         plan.map(|plan| plan.warnings.concat())
     };
     assert_eq!(plan(accepted(true, true)).await.unwrap(), "");
     assert!(plan(accepted(true, false)).await.unwrap().contains("lacks the permission admin"));
-    assert!(plan(Reception::Unreachable).await.unwrap().contains("not checked"));
+    assert!(plan(ConnectionTest::Unreachable).await.unwrap().contains("not checked"));
     assert_says(plan(accepted(false, true)).await, "may not read, write and watch");
-    assert_says(plan(Reception::Rejected("unknown CA".into())).await, "unknown CA");
+    assert_says(plan(ConnectionTest::Rejected("unknown CA".into())).await, "unknown CA");
     world.keyspace.served.set(Some("other"));
     assert_says(plan(accepted(true, true)).await, "no port serves");
     plan_cut_over(world.migration(1), OPTIONS, None).await.unwrap();
@@ -55,18 +56,19 @@ async fn plan_refuses_a_keyspace_that_clients_could_not_use() {
 #[tokio::test(start_paused = true)]
 async fn shared_port_counts_only_if_the_client_selects_the_tenant() {
     let world = World::new();
-    let plan = async |reception, url: &str, has_tls_proxy| {
-        world.etcd.state.borrow_mut().reception = Some(reception);
+    let plan = async |test_result, url: &str, has_tls_proxy| {
+        world.etcd.state.borrow_mut().test_result = Some(test_result);
         let options = CutOverOptions { has_tls_proxy, ..OPTIONS };
         let plan = plan_cut_over(world.migration(1), options, Some(&[url.into()])).await;
         plan.map(|plan| plan.warnings.concat())
     };
     let of = |tenant: &str| {
-        Reception::Accepted(WhoamiResponse { tenant: tenant.into(), ..<_>::default() })
+        ConnectionTest::Accepted(WhoamiResponse { tenant: tenant.into(), ..<_>::default() })
     };
     let (by_name, by_address) = ("https://Blue.test:2379", "https://127.0.0.1:2379");
     let (server_names, shared_ports) = (vec!["blue.test:443".into()], vec!["shared:7401".into()]);
-    *world.keyspace.tenancy.borrow_mut() = Some(Tenancy { server_names, shared_ports });
+    *world.keyspace.tenant_endpoints.borrow_mut() =
+        Some(TenantEndpoints { server_names, shared_ports });
     let beside_own_port = plan(accepted(true, true), by_address, false).await.unwrap();
     assert!(beside_own_port.contains("cannot connect to shared:7401"), "{beside_own_port}");
 
@@ -83,7 +85,7 @@ async fn shared_port_counts_only_if_the_client_selects_the_tenant() {
 async fn users_of_etcd_replace_the_permission_check_only_if_they_are_enforced() {
     let world = World::new();
     world.add_user();
-    world.etcd.state.borrow_mut().reception = Some(accepted(false, false));
+    world.etcd.state.borrow_mut().test_result = Some(accepted(false, false));
     assert_says(world.cut_over(1, pending()).await, "may not read, write and watch");
     world.assert_rolled_back();
 }
@@ -91,11 +93,11 @@ async fn users_of_etcd_replace_the_permission_check_only_if_they_are_enforced() 
 #[tokio::test(start_paused = true)]
 async fn address_of_another_keyspace_prevents_the_resume() {
     let world = World::new();
-    let switch = async || world.stop_etcd(Presence::Other(42)).await;
+    let switch = async || world.stop_etcd(ProbeOutcome::OtherCluster(42)).await;
     assert_says(world.cut_over_with(1, OPTIONS, switch, pending()).await, "another keyspace");
     assert_says(world.cut_over(2, pending()).await, "point the address at node:7401");
     assert!(!world.keyspace.is_serving());
-    world.stop_etcd(Presence::Closed).await.unwrap();
+    world.stop_etcd(ProbeOutcome::Closed).await.unwrap();
     world.cut_over(3, pending()).await.unwrap();
     world.assert_moved();
 }
@@ -105,7 +107,7 @@ async fn client_url_that_stays_closed_is_an_error() {
     let world = World::new();
     let urls = ["http://balancer:2379".to_owned()];
     let plan = plan_cut_over(world.migration(1), OPTIONS, Some(&urls)).await.unwrap();
-    let switch = async || world.stop_etcd(Presence::Closed).await;
+    let switch = async || world.stop_etcd(ProbeOutcome::Closed).await;
     let done = cut_over(world.migration(1), &plan, OPTIONS, Some(&switch), pending()).await;
     assert_says(done, "http://balancer:2379 does not lead to it");
     world.assert_moved();
@@ -139,12 +141,13 @@ async fn repeated_cut_over_waits_for_etcd_even_if_it_is_assumed_to_have_stopped(
 
 #[tokio::test(start_paused = true)]
 async fn client_url_may_hide_its_keyspace_only_if_the_right_port_does() {
-    let id = |keyspace| Presence::Other(etcd_cluster_id(ClusterId(0), KeyspaceId(keyspace)));
+    let id =
+        |keyspace| ProbeOutcome::OtherCluster(etcd_cluster_id(ClusterId(0), KeyspaceId(keyspace)));
     for is_stranger in [false, true] {
         let world = World::new();
         let urls = ["balancer:2379".to_owned()];
         let plan = plan_cut_over(world.migration(1), OPTIONS, Some(&urls)).await.unwrap();
-        let switch = async || world.stop_etcd(Presence::Closed).await;
+        let switch = async || world.stop_etcd(ProbeOutcome::Closed).await;
         let balancer = async {
             sleep(5 * SECOND).await;
             let own = id(if is_stranger { 0 } else { world.keyspace.range().settings.id });

@@ -8,7 +8,8 @@ use holdfast_wire::v1::EtcdUser;
 
 use super::{Fault, SECOND, STALL, World, assert_says};
 use crate::{
-    CutOver, CutOverOptions, ErrorKind, Presence, Result, Switch, abort, cut_over, plan_cut_over,
+    CutOver, CutOverOptions, ErrorKind, ProbeOutcome, Result, Switch, abort, cut_over,
+    plan_cut_over,
 };
 
 pub const OPTIONS: CutOverOptions = CutOverOptions {
@@ -27,9 +28,9 @@ impl<F: AsyncFn() -> Result<(), String>> Switch for F {
 }
 
 impl World {
-    pub async fn stop_etcd(&self, presence: Presence) -> Result<(), String> {
+    pub async fn stop_etcd(&self, probe_outcome: ProbeOutcome) -> Result<(), String> {
         sleep(Duration::from_millis(10)).await;
-        self.etcd.state.borrow_mut().down = Some(presence);
+        self.etcd.state.borrow_mut().down = Some(probe_outcome);
         sleep(Duration::from_millis(10)).await;
         Ok(())
     }
@@ -50,7 +51,7 @@ impl World {
         runner: u64,
         interrupt: impl Future<Output = ()>,
     ) -> Result<CutOver> {
-        let switch = async || self.stop_etcd(Presence::Other(0)).await;
+        let switch = async || self.stop_etcd(ProbeOutcome::OtherCluster(0)).await;
         self.cut_over_with(runner, OPTIONS, switch, interrupt).await
     }
 
@@ -180,7 +181,7 @@ async fn outcome_of_a_bad_switch_depends_on_what_responds() {
     world.assert_rolled_back();
     assert_says(world.cut_over_with(3, OPTIONS, async || Ok(()), pending()).await, "longer");
     world.assert_rolled_back();
-    let late = async || world.stop_etcd(Presence::Closed).await.and(fails().await);
+    let late = async || world.stop_etcd(ProbeOutcome::Closed).await.and(fails().await);
     let done = world.cut_over_with(4, OPTIONS, late, pending()).await.unwrap();
     assert!(done.warnings[0].contains("it failed"));
     world.assert_moved();
@@ -189,7 +190,7 @@ async fn outcome_of_a_bad_switch_depends_on_what_responds() {
 #[tokio::test(start_paused = true)]
 async fn timeout_does_not_prove_that_etcd_has_stopped() {
     let world = World::new();
-    let switch = async || world.stop_etcd(Presence::Unclear("timeout".into())).await;
+    let switch = async || world.stop_etcd(ProbeOutcome::Unclear("timeout".into())).await;
     let error = world.cut_over_with(1, OPTIONS, switch, pending()).await.unwrap_err();
     assert!(error.kind() == ErrorKind::Unknown && !world.keyspace.is_serving(), "{error}");
     assert_says(abort(&world.keyspace, None::<&super::FakeEtcd>).await, "the only one");
@@ -205,7 +206,7 @@ async fn write_after_a_foreign_disarm_prevents_the_resume() {
         world.etcd.state.borrow_mut().alarms.clear();
         world.etcd.write(&[("late", Some("x"))], 0);
         sleep(SECOND).await;
-        world.stop_etcd(Presence::Closed).await
+        world.stop_etcd(ProbeOutcome::Closed).await
     };
     assert_says(world.cut_over_with(1, OPTIONS, switch, pending()).await, "accepted a write");
     world.assert_rolled_back();
@@ -244,7 +245,7 @@ async fn stalled_abort_does_not_disarm_a_later_cut_over_behind_its_back() {
     let switch = async || {
         sleep(10 * SECOND).await;
         world.etcd.write(&[("late", Some("x"))], 0);
-        world.stop_etcd(Presence::Other(0)).await
+        world.stop_etcd(ProbeOutcome::OtherCluster(0)).await
     };
     let later = async {
         sleep(STALL - 5 * SECOND).await;

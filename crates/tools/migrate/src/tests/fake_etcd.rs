@@ -16,7 +16,8 @@ use holdfast_wire::v1::{EtcdAuth, KeyVersion, Permission, WhoamiResponse};
 use super::{Wire, live};
 use crate::load::lease;
 use crate::{
-    AuthState, Error, Etcd, Identity, Presence, Reception, Result, SourceSettings, WatchStream,
+    AuthState, ConnectionTest, Error, Etcd, Identity, ProbeOutcome, Result, SourceSettings,
+    WatchStream,
 };
 
 /// The number of events in a fragment.
@@ -24,12 +25,12 @@ const FRAGMENT: usize = 2;
 
 #[derive(Default)]
 pub struct FakeEtcd {
-    pub state: Rc<RefCell<State>>,
+    pub state: Rc<RefCell<EtcdState>>,
     pub wire: Wire,
 }
 
 #[derive(Default)]
-pub struct State {
+pub struct EtcdState {
     pub cluster_id: u64,
     pub log: Vec<KeyVersion>,
     pub compacted: u64,
@@ -37,7 +38,7 @@ pub struct State {
     pub auth: EtcdAuth,
     pub alarms: BTreeSet<u64>,
     /// The result of probes once etcd is down.
-    pub down: Option<Presence>,
+    pub down: Option<ProbeOutcome>,
     /// A revision that watches leave out.
     pub hidden: u64,
     pub snapshots: usize,
@@ -49,12 +50,12 @@ pub struct State {
     pub is_monitored: bool,
     pub knows_peers: bool,
     /// The results of probes that differ from the others.
-    pub addresses: BTreeMap<&'static str, Presence>,
-    /// The result of rehearsals, unless everything is allowed.
-    pub reception: Option<Reception>,
+    pub addresses: BTreeMap<&'static str, ProbeOutcome>,
+    /// The result of connection tests, unless everything is allowed.
+    pub test_result: Option<ConnectionTest>,
 }
 
-impl State {
+impl EtcdState {
     pub fn revision(&self) -> u64 {
         self.log.last().map_or(1, |last| last.revision)
     }
@@ -162,7 +163,7 @@ impl FakeEtcd {
         state.compacted = state.revision();
     }
 
-    async fn serve<T>(&self, execute: impl FnOnce(&mut State) -> T) -> Result<T> {
+    async fn serve<T>(&self, execute: impl FnOnce(&mut EtcdState) -> T) -> Result<T> {
         let execute = || {
             let mut state = self.state.borrow_mut();
             state.down.is_none().then(|| execute(&mut state))
@@ -199,7 +200,7 @@ impl Etcd for FakeEtcd {
         if self.serve(|state| state.fragments_stall).await? && fragment {
             return Ok(stream::pending().boxed_local());
         }
-        let poll = async |(state, from): (Rc<RefCell<State>>, u64)| {
+        let poll = async |(state, from): (Rc<RefCell<EtcdState>>, u64)| {
             sleep(Duration::from_millis(5)).await;
             let (responses, next) = (state.borrow().responses(from), state.borrow().revision() + 1);
             Some((stream::iter(responses), (state, next)))
@@ -236,7 +237,7 @@ impl Etcd for FakeEtcd {
 
     async fn auth_state(&self) -> Result<AuthState> {
         let is_empty = self.serve(|state| state.auth.users.is_empty()).await?;
-        Ok(if is_empty { AuthState::Empty } else { AuthState::Opaque })
+        Ok(if is_empty { AuthState::Empty } else { AuthState::Unversioned })
     }
 
     async fn alarms(&self) -> Result<Vec<u64>> {
@@ -244,18 +245,18 @@ impl Etcd for FakeEtcd {
     }
 
     async fn set_alarm(&self, id: u64, is_raised: bool) -> Result<()> {
-        let set = |state: &mut State| match is_raised {
+        let set = |state: &mut EtcdState| match is_raised {
             true => state.alarms.insert(id),
             false => state.alarms.remove(&id),
         };
         self.serve(set).await.map(drop)
     }
 
-    async fn probe(&self, url: &str) -> Presence {
+    async fn probe(&self, url: &str) -> ProbeOutcome {
         sleep(Duration::from_millis(1)).await;
         let state = self.state.borrow();
         let found = state.addresses.get(url).or(state.down.as_ref());
-        found.cloned().unwrap_or(Presence::Member(state.revision()))
+        found.cloned().unwrap_or(ProbeOutcome::Member(state.revision()))
     }
 
     async fn settings(&self) -> Result<SourceSettings> {
@@ -280,13 +281,13 @@ impl Etcd for FakeEtcd {
         Vec::from_iter((state.is_monitored && state.is_draining).then(|| "http://one:2379".into()))
     }
 
-    async fn rehearse(&self, _: &str, _: &str, _: &str) -> Result<Reception> {
-        Ok(self.state.borrow().reception.clone().unwrap_or_else(|| accepted(true, true)))
+    async fn test_connection(&self, _: &str, _: &str, _: &str) -> Result<ConnectionTest> {
+        Ok(self.state.borrow().test_result.clone().unwrap_or_else(|| accepted(true, true)))
     }
 }
 
-/// Returns the reception of a user who may read and watch.
-pub fn accepted(write: bool, admin: bool) -> Reception {
+/// Returns the test result for a user who may read and watch.
+pub fn accepted(write: bool, admin: bool) -> ConnectionTest {
     let permission = Some(Permission { read: true, watch: true, write, admin, ..<_>::default() });
-    Reception::Accepted(WhoamiResponse { user: "app".into(), permission, ..<_>::default() })
+    ConnectionTest::Accepted(WhoamiResponse { user: "app".into(), permission, ..<_>::default() })
 }

@@ -13,7 +13,7 @@ use holdfast_wire::v1::{
 
 use super::{Wire, live};
 use crate::load::lease;
-use crate::{ClusterFacts, Destination, Error, KeyspaceRef, Result};
+use crate::{ClusterInfo, Destination, Error, KeyspaceRef, Result};
 
 pub const FLOOR: u64 = 1 << 50;
 /// The number of pages that a read has at most.
@@ -23,10 +23,10 @@ const PAGES: usize = 3;
 pub struct FakeKeyspace {
     pub state: RefCell<Option<Range>>,
     pub wire: Wire,
-    pub cluster: RefCell<ClusterFacts>,
+    pub cluster: RefCell<ClusterInfo>,
     /// The keyspace of the only port, if it is another one.
     pub served: Cell<Option<&'static str>>,
-    pub tenancy: RefCell<Option<crate::Tenancy>>,
+    pub tenant_endpoints: RefCell<Option<crate::TenantEndpoints>>,
     created: Cell<u64>,
 }
 
@@ -171,10 +171,10 @@ impl Destination for FakeKeyspace {
         .await
     }
 
-    async fn exchange(&self, keyspace_ref: &KeyspaceRef) -> Result<()> {
+    async fn recreate(&self, keyspace_ref: &KeyspaceRef) -> Result<()> {
         self.serve(|state| {
             let old = state.as_mut().filter(|range| range.settings.id == keyspace_ref.keyspace.id);
-            let old = old.ok_or(Error::Overtaken)?;
+            let old = old.ok_or(Error::TakenOver)?;
             assert!(old.settings.suspended && old.is_suspended);
             self.created.update(|count| count + 1);
             let settings = Keyspace { id: self.created.get(), ..old.settings.clone() };
@@ -184,7 +184,7 @@ impl Destination for FakeKeyspace {
         .await
     }
 
-    async fn cluster(&self) -> Result<ClusterFacts> {
+    async fn cluster(&self) -> Result<ClusterInfo> {
         self.serve(|_| Ok(self.cluster.borrow().clone())).await
     }
 
@@ -222,7 +222,7 @@ impl Destination for FakeKeyspace {
         self.at(request.keyspace_id, |range| range.read(&request)).await
     }
 
-    async fn keep(&self, _: &str) -> Result<u64> {
+    async fn retain_revision(&self, _: &str) -> Result<u64> {
         self.at(self.created.get(), |range| {
             range.marks = 1;
             Ok(range.revision)
@@ -242,8 +242,8 @@ impl Destination for FakeKeyspace {
         Ok(6)
     }
 
-    async fn tenancy(&self) -> Result<Option<crate::Tenancy>> {
-        Ok(self.tenancy.borrow().clone())
+    async fn tenant_endpoints(&self) -> Result<Option<crate::TenantEndpoints>> {
+        Ok(self.tenant_endpoints.borrow().clone())
     }
 
     async fn ports(&self) -> Result<Vec<Vec<EtcdPort>>> {

@@ -9,7 +9,7 @@ use holdfast_wire::v1::{EtcdUser, KeyVersion, Keyspace};
 use super::fake_keyspace::FLOOR;
 use super::files::import_file;
 use super::{FakeEtcd, Fault, SECOND, World, assert_says};
-use crate::copy::{Existing, State, existing};
+use crate::copy::{Existing, KeyspaceState, existing};
 use crate::cursor::{Cursor, Stage};
 use crate::limits::Violations;
 use crate::{Destination, ExportOptions, Exported, Result, abort, export, plan_follow, resume};
@@ -117,7 +117,9 @@ async fn abort_yields_to_a_resume_in_flight() {
 #[tokio::test(start_paused = true)]
 async fn stalled_resume_is_given_up_before_abort_stops_waiting_for_it() {
     let world = switched().await;
-    let Ok(State::Copy(copy)) = State::of(&world.keyspace).await else { panic!("a copy") };
+    let Ok(KeyspaceState::Copy(copy)) = KeyspaceState::of(&world.keyspace).await else {
+        panic!("a copy")
+    };
     // The first request checks the cursor.
     world.keyspace.wire.fail_after(1, Fault::Stall);
     let take_over = async {

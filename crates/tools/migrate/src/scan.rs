@@ -50,7 +50,7 @@ pub struct Contents {
 }
 
 /// The result of the first pass.
-pub struct Survey {
+pub struct SnapshotScan {
     pub contents: Contents,
     /// Those of etcd's limits and settings that can be inferred from the data.
     pub settings: SourceSettings,
@@ -83,7 +83,7 @@ struct Newest {
 
 /// The state of the first pass.
 #[derive(Default)]
-struct Pass {
+struct ScanState {
     /// By the hash of the key.
     newest: HashMap<u128, Newest>,
     is_selected: Vec<bool>,
@@ -112,13 +112,13 @@ fn chain(seed: u64, number: u64) -> u64 {
     xxh3_64_with_seed(&number.to_le_bytes(), seed)
 }
 
-impl Survey {
+impl SnapshotScan {
     /// Reads all of `snapshot`. Without history, only the live keys are selected.
     ///
     /// # Errors
     /// The snapshot is damaged, or selected data exceeds a limit.
     pub async fn of(snapshot: &Snapshot, has_history: bool, settings: &Keyspace) -> Result<Self> {
-        let mut pass = Pass::default();
+        let mut pass = ScanState::default();
         for version in snapshot.versions() {
             pass.add(&version?, has_history, snapshot.compacted())?;
             if pass.is_selected.len().is_multiple_of(VERSIONS_PER_YIELD) {
@@ -126,17 +126,17 @@ impl Survey {
             }
         }
         let mut violations = pass.violations(snapshot, has_history)?;
-        let (survey, usage) = pass.finish(snapshot, has_history)?;
-        survey.leases.iter().for_each(|lease| violations.lease(lease));
+        let (scan, usage) = pass.finish(snapshot, has_history)?;
+        scan.leases.iter().for_each(|lease| violations.lease(lease));
         violations.revision(snapshot.revision());
-        violations.auth(&survey.auth);
+        violations.auth(&scan.auth);
         violations.quota(usage, settings);
         violations.into_result(REMEDY)?;
-        Ok(survey)
+        Ok(scan)
     }
 }
 
-impl Pass {
+impl ScanState {
     fn add(&mut self, version: &KeyVersion, has_history: bool, compacted: u64) -> Result<()> {
         let (position, revision, hash) = (self.is_selected.len(), version.revision, hash(version));
         let is_put = version.version > 0;
@@ -214,7 +214,7 @@ impl Pass {
         Ok(violations)
     }
 
-    fn finish(self, snapshot: &Snapshot, has_history: bool) -> Result<(Survey, Usage)> {
+    fn finish(self, snapshot: &Snapshot, has_history: bool) -> Result<(SnapshotScan, Usage)> {
         let (leases, auth) = (snapshot.leases()?, snapshot.auth()?);
         let (mut usage, mut live) = (Usage::default(), 0_u64);
         for (hash, bytes) in self.newest.values().filter_map(|key| Some((key.hash?, key.bytes))) {
@@ -239,7 +239,7 @@ impl Pass {
         let facts = [snapshot.revision(), snapshot.compacted(), has_history.into(), auth.revision];
         let hashes = auth.users.iter().map(|user| xxh3_64(&user.password_hash));
         let facts = leases.iter().flat_map(|lease| [lease.id, lease.ttl_ms]).chain(facts);
-        let survey = Survey {
+        let scan = SnapshotScan {
             contents,
             settings: SourceSettings {
                 transaction_operations: self.puts_max.keys,
@@ -259,6 +259,6 @@ impl Pass {
             live,
             history: has_history.then_some(self.history),
         };
-        Ok((survey, usage))
+        Ok((scan, usage))
     }
 }

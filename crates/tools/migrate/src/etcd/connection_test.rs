@@ -1,6 +1,6 @@
-//! A *rehearsal*: a trial request to a port of Holdfast, with the URL and certificates that etcd's
-//! clients will use once Holdfast has replaced etcd. It reveals TLS and permission problems while
-//! etcd still runs.
+//! A connection test: a trial request to a port of Holdfast, with the URL and certificates that
+//! etcd's clients will use once Holdfast has replaced etcd. It reveals TLS and permission problems
+//! while etcd still runs.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use holdfast_runtime::timeout;
 use holdfast_wire::v1::WhoamiRequest;
 use holdfast_wire::v1::auth_client::AuthClient;
 
-use super::Reception;
+use super::ConnectionTest;
 use super::link::{Address, CONNECT_MAX, Networks, REQUEST_MAX, describe, within};
 use crate::Result;
 
@@ -40,27 +40,29 @@ pub fn redirected(networks: &Networks, url: &str, port: &str) -> Result<Address>
 }
 
 /// Connects to `port` as a client that dials `url` would, and returns whether it is accepted.
-pub async fn rehearse(
+pub async fn test_connection(
     networks: &Networks,
     url: &str,
     port: &str,
     keyspace: &str,
-) -> Result<Reception> {
+) -> Result<ConnectionTest> {
     if url.starts_with("https://") && networks.encrypted.is_none() {
-        return Ok(Reception::Rejected("the port requires TLS, which etcd does not use".into()));
+        return Ok(ConnectionTest::Rejected(
+            "the port requires TLS, which etcd does not use".into(),
+        ));
     }
     let address = redirected(networks, url, port)?;
     if !matches!(timeout(CONNECT_MAX, networks.plain.connect(port)).await, Ok(Ok(_))) {
-        return Ok(Reception::Unreachable);
+        return Ok(ConnectionTest::Unreachable);
     }
     let mut client = AuthClient::new(address.channel());
     let request = client.whoami(WhoamiRequest { keyspace: keyspace.to_owned() });
     Ok(match within(REQUEST_MAX, request).await {
-        Ok(response) => Reception::Accepted(response.into_inner()),
+        Ok(response) => ConnectionTest::Accepted(response.into_inner()),
         Err(status) if address.url.starts_with("http://") => {
-            Reception::Rejected(format!("{}; the port may require TLS", describe(&status)))
+            ConnectionTest::Rejected(format!("{}; the port may require TLS", describe(&status)))
         }
-        Err(status) => Reception::Rejected(describe(&status)),
+        Err(status) => ConnectionTest::Rejected(describe(&status)),
     })
 }
 
@@ -73,7 +75,10 @@ mod tests {
     #[tokio::test]
     async fn clients_of_an_etcd_without_tls_are_rejected_by_a_server_name() {
         let networks = Networks { plain: Arc::new(RealNet), encrypted: None };
-        let reception = rehearse(&networks, "https://green.test:1", "127.0.0.1:1", "green").await;
-        assert!(matches!(reception, Ok(Reception::Rejected(why)) if why.contains("requires TLS")));
+        let test_result =
+            test_connection(&networks, "https://green.test:1", "127.0.0.1:1", "green").await;
+        assert!(
+            matches!(test_result, Ok(ConnectionTest::Rejected(why)) if why.contains("requires TLS"))
+        );
     }
 }

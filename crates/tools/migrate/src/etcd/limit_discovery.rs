@@ -13,7 +13,7 @@ use holdfast_wire::etcd::etcdserverpb::{Compare, RangeRequest, StatusRequest, Tx
 use tonic::{Code, Status};
 
 use super::ALL_KEYS;
-use super::link::Link;
+use super::link::MemberConnection;
 use crate::settings::{COMPACTOR_KEY, REQUEST_BYTES_DEFAULT, SourceSettings};
 
 /// The size by which etcd lets a gRPC message exceed `--max-request-bytes`.
@@ -21,7 +21,7 @@ const GRPC_OVERHEAD_BYTES: u64 = 512 << 10;
 const EMPTY_KEY: &str = "key is not provided";
 
 /// Returns the settings of one member. Changes nothing.
-pub async fn settings(link: &Link) -> Result<SourceSettings, Status> {
+pub async fn settings(link: &MemberConnection) -> Result<SourceSettings, Status> {
     let count = RangeRequest { key: ALL_KEYS, count_only: true, ..RangeRequest::default() };
     let all = link.range(RangeRequest { range_end: ALL_KEYS, ..count.clone() }).await?;
     // Kubernetes writes this key when it compacts etcd.
@@ -45,7 +45,7 @@ pub async fn settings(link: &Link) -> Result<SourceSettings, Status> {
 
 /// Returns `--max-txn-ops` by bisection. The result is capped at one more than the highest limit
 /// that a Holdfast keyspace can have.
-async fn operations_max(link: &Link) -> Result<u64, Status> {
+async fn operations_max(link: &MemberConnection) -> Result<u64, Status> {
     let (mut allowed, mut refused) = (0, TRANSACTION_OPERATIONS_RAISED_MAX + 2);
     // The default takes two requests.
     let mut guesses = [TRANSACTION_OPERATIONS_MAX, TRANSACTION_OPERATIONS_MAX + 1].into_iter();
@@ -63,7 +63,7 @@ async fn operations_max(link: &Link) -> Result<u64, Status> {
 }
 
 /// Returns `--max-request-bytes`, or the size of Holdfast's largest request if that is less.
-async fn request_bytes_max(link: &Link) -> Result<u64, Status> {
+async fn request_bytes_max(link: &MemberConnection) -> Result<u64, Status> {
     for bytes in [REQUEST_BYTES_DEFAULT, REQUEST_BYTES_MAX as u64] {
         let range_end = vec![0; (bytes + GRPC_OVERHEAD_BYTES) as usize].into();
         match link.range(RangeRequest { range_end, ..RangeRequest::default() }).await {
