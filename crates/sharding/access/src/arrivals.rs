@@ -32,18 +32,18 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// The budget of a node, and the tenant's share that this handle draws on, if any. Clones share the
 /// budget.
 #[derive(Clone, Debug)]
-pub struct Arrivals(Arc<Budget>, Option<Share>);
+pub struct Arrivals(Arc<Budget>, Option<TenantShare>);
 
 /// The ID of a tenant, and whether the connection has its certificate. The two kinds of connection
 /// have separate shares, since anyone can connect to a tenant's server name.
-type Share = (u64, bool);
+type TenantShare = (u64, bool);
 
 #[derive(Debug)]
 struct Budget {
     bytes_max: usize,
     bytes: AtomicUsize,
     /// The bytes of the tenants that hold any. A lock, since requests arrive on all threads.
-    shares: Mutex<BTreeMap<Share, usize>>,
+    shares: Mutex<BTreeMap<TenantShare, usize>>,
 }
 
 impl Arrivals {
@@ -62,14 +62,14 @@ impl Arrivals {
         Self(self.0.clone(), tenancy.map(|tenancy| (tenancy.id, tenancy.is_certified)).or(self.1))
     }
 
-    /// Begins the arrival of a message of `bytes`.
+    /// Returns an empty reservation for a message of `bytes`.
     pub fn begin(&self, bytes: usize) -> Arrival {
         let budget = (bytes > UNCOUNTED_BYTES_MAX).then(|| self.clone());
         Arrival { budget, bytes: 0 }
     }
 
     /// Reads a plain HTTP body of at most `bytes_max`. One that announces more is rejected unread.
-    /// Its reservation is released when the [`Arrival`] is dropped.
+    /// Its reservation is released when the [`ReceiveReservation`] is dropped.
     ///
     /// # Errors
     /// [`ApiError::TooLarge`], [`ApiError::Overloaded`]; [`ApiError::Deadline`] if it takes longer

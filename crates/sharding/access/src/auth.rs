@@ -1,4 +1,5 @@
-//! A caller's [`Identity`], the [`Proof`] that authenticated it, and the [`Access`] it requests.
+//! A caller's [`Identity`], the [`AuthMethod`] that authenticated it, and the [`Access`] it
+//! requests.
 //!
 //! The cluster's rules ([`crate::roles`]) check every access of a request before it is routed, and
 //! again where a replica serves it.
@@ -16,7 +17,7 @@ use bytes::Bytes;
 use holdfast_model::limits::NAME_BYTES_MAX;
 use holdfast_runtime::net::ConnectionInfo;
 
-use crate::roles::{ROOT, is_of_cluster};
+use crate::roles::{ROOT, is_cluster_credential};
 
 /// Name of [`Identity::system`]; no user can have it, since user names contain no NUL.
 const SYSTEM_USER: &str = "\0system";
@@ -54,7 +55,7 @@ pub enum Proof {
     #[default]
     None,
     /// Another node of the cluster vouches for the name, or this process itself.
-    Vouched,
+    Trusted,
     /// The certificate of its connection.
     Certificate,
     /// The API key with this id.
@@ -69,7 +70,7 @@ impl Proof {
     pub fn kind(&self) -> &'static str {
         match self {
             Self::None => "",
-            Self::Vouched => "node",
+            Self::Trusted => "node",
             Self::Certificate => "certificate",
             Self::Key(_) => "key",
             Self::Token(_) => "token",
@@ -106,7 +107,7 @@ impl Identity {
         if name.is_empty() {
             Self::ANONYMOUS
         } else {
-            Self::ANONYMOUS.proven(name.into(), Proof::Vouched)
+            Self::ANONYMOUS.proven(name.into(), Proof::Trusted)
         }
     }
 
@@ -183,7 +184,7 @@ impl Identity {
     }
 
     /// Removes the user, but keeps the token that the caller has presented.
-    pub(crate) fn unproven(self) -> Self {
+    pub(crate) fn without_user(self) -> Self {
         Self { user: None, proof: Proof::None, ..self }
     }
 
@@ -214,8 +215,8 @@ impl Identity {
 
     /// The user in the caller's certificate, as verified here or by the node that vouches for it.
     /// Certificates of nodes have none.
-    pub(crate) fn certified(&self) -> Option<&str> {
-        let has_certificate = matches!(self.proof, Proof::Certificate | Proof::Vouched);
+    pub(crate) fn certificate_user(&self) -> Option<&str> {
+        let has_certificate = matches!(self.proof, Proof::Certificate | Proof::Trusted);
         let name = self.client_of_tenant().map_or(self.name(), |client| client.user);
         Some(name).filter(|name| has_certificate && is_user_name(name))
     }
@@ -224,15 +225,15 @@ impl Identity {
     /// not the cluster's, or no token but a certificate with a name.
     pub fn may_be_of_keyspace(&self) -> bool {
         match self.token() {
-            Some(token) => !is_of_cluster(token),
-            None => self.certified().is_some(),
+            Some(token) => !is_cluster_credential(token),
+            None => self.certificate_user().is_some(),
         }
     }
 
     /// Whether a certificate makes the caller an administrator of the cluster, whatever its users
     /// are: that of a node, or of `root`.
     pub fn is_always_administrator(&self) -> bool {
-        let has_certificate = matches!(self.proof, Proof::Certificate | Proof::Vouched);
+        let has_certificate = matches!(self.proof, Proof::Certificate | Proof::Trusted);
         has_certificate && matches!(self.name(), ROOT | NODE_USER)
     }
 

@@ -1,8 +1,8 @@
 //! Errors that quote a request, in bounded memory.
 //!
 //! The errors of serde quote an unexpected string completely, with up to six bytes for each input
-//! byte, so shortening the message afterwards is too late. [`Quoting`] wraps a JSON deserializer,
-//! and shortens such a string before it is formatted.
+//! byte, so shortening the message afterwards is too late. [`Excerpting`] wraps a JSON
+//! deserializer, and shortens such a string before it is formatted.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -68,7 +68,7 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Quoting<V> {
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<V::Value, E> {
-        self.0.visit_str::<Short>(text).map_err(E::custom)
+        self.0.visit_str::<ExcerptError>(text).map_err(E::custom)
     }
 
     fn visit_bool<E: Error>(self, value: bool) -> Result<V::Value, E> {
@@ -164,9 +164,9 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Variant<V> {
 /// An error about a string, with an excerpt of it.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
-struct Short(value::Error);
+struct ExcerptError(value::Error);
 
-impl Short {
+impl ExcerptError {
     fn about(given: Unexpected<'_>, error: impl FnOnce(Unexpected<'_>) -> value::Error) -> Self {
         match given {
             Unexpected::Str(text) => Self(error(Unexpected::Str(&excerpt(text)))),
@@ -175,7 +175,7 @@ impl Short {
     }
 }
 
-impl Error for Short {
+impl Error for ExcerptError {
     fn custom<T: fmt::Display>(message: T) -> Self {
         Self(Error::custom(message))
     }

@@ -1,4 +1,4 @@
-//! The keys that get the most requests ("calls") at this node, and the load of each range (shard).
+//! The keys that get the most requests at this node, and the load of each range (shard).
 //!
 //! One request in 64 is sampled at random, and counted in a table of bounded size with the
 //! Space-Saving algorithm: a key that finds the table full replaces the one with the lowest count,
@@ -30,7 +30,7 @@ use holdfast_model::{RangeId, Span, millis, position, smaller_half_milli};
 use holdfast_wire::v1;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::call_history::{CallHistory, Calls};
+use crate::request_history::{RequestCounts, RequestHistory};
 
 /// One request in 2 to this power is sampled.
 const SAMPLING_BITS: u32 = 6;
@@ -87,17 +87,17 @@ pub enum Touch {
 }
 
 impl Touch {
-    /// One call of this kind.
-    fn call(self) -> Calls {
+    /// One request of this kind.
+    fn call(self) -> RequestCounts {
         match self {
-            Self::Read | Self::LinearizableRead => Calls { reads: 1, writes: 0 },
-            Self::Write | Self::Increment => Calls { reads: 0, writes: 1 },
+            Self::Read | Self::LinearizableRead => RequestCounts { reads: 1, writes: 0 },
+            Self::Write | Self::Increment => RequestCounts { reads: 0, writes: 1 },
         }
     }
 }
 
-/// Counted calls, by [`Touch`].
-type Touches<T> = [T; 4];
+/// Counted requests, by [`KeyAccess`].
+type PerAccessKind<T> = [T; 4];
 
 /// The table of a node. It has no `Debug`, since keys must not get into the log.
 #[derive(Default)]
@@ -107,7 +107,7 @@ pub struct HotKeys {
     current: Window,
     last: Window,
     /// Windows that are over.
-    history: CallHistory,
+    history: RequestHistory,
     /// The requests to each range in the windows of the last minute, by number, the oldest first.
     recent: VecDeque<(u64, BTreeMap<RangeId, Requests>)>,
 }
@@ -120,15 +120,16 @@ struct Requests {
     positions: VecDeque<u64>,
 }
 
-/// The calls that were counted during one window.
+/// The requests that were counted during one window.
 #[derive(Default)]
 struct Window {
-    slots: Vec<Slot>,
-    /// All calls by range, including those on many keys. Bounded by the ranges that the node hosts.
-    ranges: BTreeMap<RangeId, Calls>,
+    counters: Vec<KeyCounter>,
+    /// All requests by range, including those on many keys. Bounded by the ranges that the node
+    /// hosts.
+    ranges: BTreeMap<RangeId, RequestCounts>,
 }
 
-struct Slot {
+struct KeyCounter {
     range: RangeId,
     /// xxh3-64 of the whole key.
     hash: u64,
@@ -138,11 +139,11 @@ struct Slot {
     key_bytes: usize,
     /// An upper bound of the key's samples: those that were counted, plus the count it inherited.
     upper_bound: u32,
-    touches: Touches<u32>,
+    touches: PerAccessKind<u32>,
 }
 
 impl HotKeys {
-    /// Counts a call on `range` that began at `now`: on one key, or on many (`None`).
+    /// Counts a request on `range` that began at `now`: on one key, or on many (`None`).
     pub fn count(&mut self, now: Duration, range: RangeId, key: Option<&[u8]>, touch: Touch) {
         self.count_load(now, range, key.map(position));
         *self.current.ranges.entry(range).or_default() += touch.call();
@@ -198,18 +199,19 @@ impl HotKeys {
         counts.into_iter().map(|(range, count)| (range, rate(count))).collect()
     }
 
-    /// Returns the keys that get more than one in `KEYS_MAX` of the calls, the hottest first, and
-    /// the calls of every range.
+    /// Returns the keys that get more than one in `KEYS_MAX` of the requests, the hottest first,
+    /// and the requests of every range.
     pub fn report(&mut self, now: Duration) -> (Vec<v1::HotKey>, Vec<v1::RangeCalls>) {
         self.advance(now);
-        let mut keys: BTreeMap<(RangeId, u64), (&Slot, Touches<u64>)> = BTreeMap::new();
-        let mut ranges: BTreeMap<RangeId, Calls> = BTreeMap::new();
+        let mut keys: BTreeMap<(RangeId, u64), (&KeyCounter, PerAccessKind<u64>)> = BTreeMap::new();
+        let mut ranges: BTreeMap<RangeId, RequestCounts> = BTreeMap::new();
         // The part of the last window that the sliding one still covers.
         let rest = WINDOW_MS - millis(now) % WINDOW_MS;
         for (window, weight) in [(&self.current, WINDOW_MS), (&self.last, rest)] {
-            for slot in &window.slots {
-                let (_, sums) = keys.entry((slot.range, slot.hash)).or_insert((slot, [0; 4]));
-                for (sum, count) in sums.iter_mut().zip(slot.touches) {
+            for counter in &window.counters {
+                let (_, sums) =
+                    keys.entry((counter.range, counter.hash)).or_insert((counter, [0; 4]));
+                for (sum, count) in sums.iter_mut().zip(counter.touches) {
                     *sum += u64::from(count) * weight;
                 }
             }
@@ -218,18 +220,18 @@ impl HotKeys {
             }
         }
         let all: u64 = ranges.values().map(|calls| calls.sum()).sum();
-        let is_hot = |(_, touches): &(&Slot, Touches<u64>)| {
+        let is_hot = |(_, touches): &(&KeyCounter, PerAccessKind<u64>)| {
             let sum: u64 = touches.iter().sum();
             sum >= SAMPLES_MIN * WINDOW_MS && sum.saturating_mul(KEYS_MAX as u64) > all
         };
         let hot = keys.into_values().filter(is_hot);
-        let mut hot: Vec<_> = hot.map(|(slot, touches)| slot.message(touches)).collect();
+        let mut hot: Vec<_> = hot.map(|(counter, touches)| counter.message(touches)).collect();
         hot.sort_by_key(|key| Reverse(key.reads_per_s + key.writes_per_s));
-        let message = |(range, calls): (RangeId, Calls)| calls.message(range, per_second);
+        let message = |(range, calls): (RangeId, RequestCounts)| calls.message(range, per_second);
         (hot, ranges.into_iter().map(message).collect())
     }
 
-    /// Returns the calls on each range during the last hour, by minute.
+    /// Returns the requests on each range during the last hour, by minute.
     pub fn minutes(&mut self, now: Duration) -> Vec<v1::CallMinute> {
         self.advance(now);
         let per_second = |count: u64| count * CALLS_PER_SAMPLE * 1_000 / MINUTE_MS;
@@ -254,26 +256,32 @@ impl HotKeys {
 impl Window {
     fn count(&mut self, range: RangeId, key: &[u8], touch: Touch) {
         let hash = xxh3_64(key);
-        let is_same = |slot: &&mut Slot| slot.hash == hash && slot.range == range;
-        if let Some(slot) = self.slots.iter_mut().find(is_same) {
-            slot.count(touch);
+        let is_same = |counter: &&mut KeyCounter| counter.hash == hash && counter.range == range;
+        if let Some(counter) = self.counters.iter_mut().find(is_same) {
+            counter.count(touch);
             return;
         }
         let kept = Bytes::copy_from_slice(beginning(key));
-        assert!(kept.len() <= KEY_BYTES_MAX && self.slots.len() <= KEYS_MAX, "a table is bounded");
+        assert!(
+            kept.len() <= KEY_BYTES_MAX && self.counters.len() <= KEYS_MAX,
+            "a table is bounded"
+        );
         let key_bytes = key.len();
-        let mut slot = Slot { range, hash, key: kept, key_bytes, upper_bound: 0, touches: [0; 4] };
-        slot.count(touch);
-        if self.slots.len() < KEYS_MAX {
-            self.slots.push(slot);
-        } else if let Some(least) = self.slots.iter_mut().min_by_key(|slot| slot.upper_bound) {
-            slot.upper_bound = slot.upper_bound.saturating_add(least.upper_bound);
-            *least = slot;
+        let mut counter =
+            KeyCounter { range, hash, key: kept, key_bytes, upper_bound: 0, touches: [0; 4] };
+        counter.count(touch);
+        if self.counters.len() < KEYS_MAX {
+            self.counters.push(counter);
+        } else if let Some(least) =
+            self.counters.iter_mut().min_by_key(|counter| counter.upper_bound)
+        {
+            counter.upper_bound = counter.upper_bound.saturating_add(least.upper_bound);
+            *least = counter;
         }
     }
 }
 
-impl Slot {
+impl KeyCounter {
     fn count(&mut self, touch: Touch) {
         self.upper_bound = self.upper_bound.saturating_add(1);
         let count = &mut self.touches[touch as usize];
@@ -281,7 +289,7 @@ impl Slot {
     }
 
     /// Describes the key, without the name of its keyspace.
-    fn message(&self, touches: Touches<u64>) -> v1::HotKey {
+    fn message(&self, touches: PerAccessKind<u64>) -> v1::HotKey {
         let [reads, linearizable_reads, writes, increments] = touches.map(per_second);
         v1::HotKey {
             keyspace: String::new(),
@@ -297,7 +305,8 @@ impl Slot {
     }
 }
 
-/// Converts counted calls, each times the milliseconds of the window that it weighs, into a rate.
+/// Converts counted requests, each times the milliseconds of the window that it weighs, into a
+/// rate.
 fn per_second(weighted: u64) -> u64 {
     weighted.saturating_mul(CALLS_PER_SAMPLE * 1_000) / (WINDOW_MS * WINDOW_MS)
 }
@@ -350,7 +359,7 @@ mod tests {
                 count(&mut keys, 1, 1, "hot", Touch::Read);
             }
         }
-        assert_eq!(keys.current.slots.len(), KEYS_MAX);
+        assert_eq!(keys.current.counters.len(), KEYS_MAX);
         assert_eq!(reported(&mut keys, 1), [("hot".to_owned(), 2_000 * 64 / 10, 0)]);
         let (calls_per_s, writes_per_s) = (22_000 * 64 / 10, 20_000 * 64 / 10);
         let of_range = v1::RangeCalls { range_id: 7, calls_per_s, writes_per_s };
@@ -409,7 +418,7 @@ mod tests {
             found,
             [("d".to_owned(), 0, more), ("a".to_owned(), 0, less), ("b".to_owned(), 0, less)]
         );
-        // Scans bring the calls to 256 times those on "a" and "b".
+        // Scans bring the requests to 256 times those on "a" and "b".
         let scans = least * KEYS_MAX - 4 * least;
         for _ in 0..scans {
             keys.count(at(1), RANGE, None, Touch::Read);

@@ -3,9 +3,9 @@
 //! Less obvious modules: `arrivals` bounds the memory of requests that are still being received.
 //! `charges` computes what an operation costs against a rate limit. `excerpt` shortens the input
 //! that errors quote. `lingering` delays the close of an HTTP connection whose request was rejected
-//! early. `lock_owners` hides the secret of a lock from other users. `call_history` counts recent
-//! requests per shard, and `reasons` identifies the errors of other nodes. An *etcd keyspace* is a
-//! collection of keys that appears to its clients as a separate etcd cluster.
+//! early. `lock_owners` hides the secret of a lock from other users. `reasons` identifies the
+//! errors of other nodes. An *etcd keyspace* is a collection of keys that appears to its clients as
+//! a separate etcd cluster.
 //!
 //! Owns: identities, users of the cluster ([`roles`]) and of etcd keyspaces ([`users`]), limits and
 //! errors of requests, the rate limits of keyspaces ([`rates`]), the check of cross-origin requests
@@ -19,7 +19,6 @@
 pub mod arrivals;
 pub mod audit;
 pub mod auth;
-mod call_history;
 pub mod charges;
 pub mod errors;
 pub mod excerpt;
@@ -31,6 +30,7 @@ pub mod lock_owners;
 pub mod origin;
 pub mod rates;
 mod reasons;
+mod request_history;
 pub mod roles;
 pub mod users;
 

@@ -78,7 +78,7 @@ impl From<Foreign> for Status {
 /// host name.
 ///
 /// # Errors
-/// [`Foreign`]: respond with status 415 for a form, and otherwise with 403.
+/// [`OriginError`]: respond with status 415 for a form, and otherwise with 403.
 pub fn check(
     headers: &HeaderMap,
     uri: &Uri,

@@ -55,7 +55,7 @@ pub struct Budget {
     keyspace: String,
     limits: KeyspaceLimits,
     ranges: Vec<RangeId>,
-    used: Mutex<Used>,
+    used: Mutex<Usage>,
     /// One permit, so that only one list of keys is read at a time. Its size is known only
     /// afterwards, so concurrent lists would all be admitted before one is charged.
     lists: Semaphore,
@@ -63,7 +63,7 @@ pub struct Budget {
 
 /// The usage of a budget.
 #[derive(Debug, Default)]
-struct Used {
+struct Usage {
     operations: TokenBucket,
     bytes: TokenBucket,
     /// The number and the known bytes of the operations in flight.
@@ -172,7 +172,7 @@ impl Budget {
     /// in flight until the result is dropped. `led` counts the ranges that this node leads.
     ///
     /// # Errors
-    /// [`Exceeded`]: the keyspace has used up its rate for now.
+    /// [`RateExceeded`]: the keyspace has used up its rate for now.
     pub fn admit(
         self: &Arc<Self>,
         now: Duration,
@@ -216,9 +216,9 @@ impl Budget {
     }
 
     /// Returns the usage that the keyspace keeps when it gets more ranges.
-    fn debt(&self) -> Used {
+    fn debt(&self) -> Usage {
         let used = self.used.lock();
-        Used { operations: used.operations, bytes: used.bytes, ..Used::default() }
+        Usage { operations: used.operations, bytes: used.bytes, ..Usage::default() }
     }
 
     /// Ends an operation that was admitted with these amounts.
@@ -232,7 +232,7 @@ impl Budget {
     /// Returns the number of ranges that this node leads, and of all: its share of the rate.
     fn share(
         &self,
-        used: &mut Used,
+        used: &mut Usage,
         now: Duration,
         led: impl FnOnce(&[RangeId]) -> u64,
     ) -> (u64, u64) {

@@ -4,7 +4,7 @@
 //! The gateway (the request router) describes a request as [`Steps`] before it runs, such as one
 //! step for each key of a batch. It pushes one record per step when the request has finished. The
 //! records wait in a buffer until the node takes them and writes them to a file. With
-//! [`WhenFull::Refuse`], a request first reserves buffer space ([`Audit::promise`]).
+//! [`WhenFull::Refuse`], a request first reserves buffer space ([`Audit::reserve`]).
 //!
 //! Owns: the selection of requests, the text of their records, the buffer.
 //! Must never know: files.
@@ -134,7 +134,7 @@ impl AuditedCall {
     /// Whether it is recorded whatever its outcome.
     pub fn is_recorded(&self) -> bool {
         let mut is_recorded = false;
-        // `Ended::Left` stands for an unknown result, so every possible step is visited.
+        // With an unknown outcome, every possible step is visited.
         self.steps.each(&Ended::Left, &mut |step, _| {
             is_recorded |= self.level.records(step.class);
         });
@@ -292,7 +292,7 @@ mod tests {
             keyspace: audited.keyspace.as_deref(),
         };
         let mut records = log.records(&common);
-        audited.steps.each(&Ended::Left, &mut |step, verdict| records.add(step, verdict));
+        audited.steps.each(&Ended::Left, &mut |step, step_outcome| records.add(step, step_outcome));
         records
     }
 

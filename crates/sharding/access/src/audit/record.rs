@@ -1,7 +1,7 @@
 //! Formats audit records as JSON objects, one per line.
 //!
 //! A request has one record for each of its steps, such as each key of a batch. All its records
-//! begin with the same fields ([`Common`]), and end with the step's method, keys and outcome.
+//! begin with the same fields ([`CommonFields`]), and end with the step's method, keys and outcome.
 
 use std::fmt::Write;
 use std::net::IpAddr;
@@ -16,7 +16,7 @@ use sha2::{Digest, Sha256};
 use time::UtcDateTime;
 
 use super::ShownKeys;
-use super::steps::{AuditedStep, Ended, Steps, Verdict};
+use super::steps::{AuditedStep, Ended, StepOutcome, Steps};
 use crate::auth::Keys;
 
 /// Maximum number of records of a request. Larger requests are rejected, apart from some nested
@@ -31,7 +31,7 @@ const RECORD_BYTES: usize = 1_024;
 #[derive(Default)]
 pub struct Who {
     pub name: String,
-    /// The kind of credential, see [`Proof::kind`](crate::auth::Proof::kind).
+    /// The kind of credential, see [`AuthMethod::kind`](crate::auth::AuthMethod::kind).
     pub proven: &'static str,
     /// The tenant (an etcd keyspace with its own CA) whose CA has certified the caller.
     pub tenant: Option<String>,
@@ -82,8 +82,8 @@ impl Records {
         Self { common: text, shown, text: String::new(), made: 0, lost: 0 }
     }
 
-    /// Adds the record of one step. `verdict` is its outcome and revision.
-    pub fn add(&mut self, step: &AuditedStep<'_>, verdict: Verdict) {
+    /// Adds the record of one step. `step_outcome` is its outcome and revision.
+    pub fn add(&mut self, step: &AuditedStep<'_>, step_outcome: StepOutcome) {
         if self.made == RECORDS_MAX {
             self.lost += 1;
             return;
@@ -102,10 +102,10 @@ impl Records {
                 add_key(text, "end", end, self.shown);
             }
         }
-        if verdict.revision > 0 {
-            add(text, "revision", verdict.revision);
+        if step_outcome.revision > 0 {
+            add(text, "revision", step_outcome.revision);
         }
-        let outcome = verdict.outcome.trim_start_matches("ERROR_CODE_");
+        let outcome = step_outcome.outcome.trim_start_matches("ERROR_CODE_");
         add_text(text, "outcome", &outcome.to_ascii_lowercase());
         text.push_str("}\n");
     }
@@ -116,7 +116,7 @@ pub(super) fn bytes_of(steps: &Steps) -> usize {
     // Escaping can double the size of a key, and base64 adds a third.
     let key_bytes = |key: &[u8]| 2 * key.len().min(KEY_BYTES_MAX);
     let mut bytes = 0;
-    // `Ended::Left` stands for an unknown result, so every possible step is visited.
+    // With an unknown outcome, every possible step is visited.
     steps.each(&Ended::Left, &mut |step, _| {
         let keys = match step.keys {
             Keys::None => 0,
@@ -219,7 +219,7 @@ mod tests {
             keyspace: Some("shop"),
         };
         let mut records = Records::new(&common, shown);
-        steps.each(ended, &mut |step, verdict| records.add(step, verdict));
+        steps.each(ended, &mut |step, step_outcome| records.add(step, step_outcome));
         let number = common.request.to_string();
         records.text.replace(&number_field(&number), &number_field("0"))
     }

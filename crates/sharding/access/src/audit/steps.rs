@@ -1,8 +1,8 @@
 //! Breaks a request into the steps that the audit log records.
 //!
 //! A *step* is one operation on a key, an interval, or another target such as a node. A batch or a
-//! transaction has many. [`Steps`] describes a request before it runs, and [`Ended`] is its result.
-//! [`Steps::each`] combines the two into a [`Verdict`], the recorded outcome, for each step.
+//! transaction has many. [`Steps`] describes a request before it runs, and [`RequestOutcome`] is
+//! its result. [`Steps::each`] combines the two into a [`StepOutcome`] for each step.
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -82,7 +82,7 @@ pub enum Ended<'a> {
 
 /// The outcome of a step, as its record shows it.
 #[derive(Clone, Copy)]
-pub struct Verdict {
+pub struct StepOutcome {
     /// The revision at which it happened; 0 = none.
     pub revision: u64,
     /// The value of the field `outcome`.
@@ -91,12 +91,12 @@ pub struct Verdict {
     pub is_refused: bool,
 }
 
-impl Verdict {
+impl StepOutcome {
     fn of(revision: u64, outcome: &'static str) -> Self {
         Self { revision, outcome, is_refused: false }
     }
 
-    /// The verdict on a deletion of `count` keys in a transaction.
+    /// The outcome of a deletion of `count` keys in a transaction.
     fn if_any(self, count: Option<u64>) -> Self {
         match count {
             Some(0) => Self { outcome: UNCHANGED, ..self },
@@ -114,21 +114,24 @@ impl Ended<'_> {
         }
     }
 
-    fn verdict(&self) -> Verdict {
+    fn step_outcome(&self) -> StepOutcome {
         match self {
             Self::Done { revision, has_changed } => {
-                Verdict::of(*revision, if *has_changed { OK } else { UNCHANGED })
+                StepOutcome::of(*revision, if *has_changed { OK } else { UNCHANGED })
             }
             Self::Ran(revision, kv::Outcome::Applied(mutation)) => {
-                Verdict::of(*revision, OK).if_any(Some(mutation.count))
+                StepOutcome::of(*revision, OK).if_any(Some(mutation.count))
             }
-            Self::Ran(_, kv::Outcome::ConditionFailed { .. }) => Verdict::of(0, "condition_failed"),
-            Self::Ran(revision, _) | Self::Read(revision, _) => Verdict::of(*revision, OK),
-            Self::LoggedIn => Verdict::of(0, OK),
-            Self::Failed(error) => {
-                Verdict { is_refused: error.is_about_caller(), ..Verdict::of(0, outcome_of(error)) }
+            Self::Ran(_, kv::Outcome::ConditionFailed { .. }) => {
+                StepOutcome::of(0, "condition_failed")
             }
-            Self::Left | Self::Items(_) => Verdict::of(0, UNKNOWN),
+            Self::Ran(revision, _) | Self::Read(revision, _) => StepOutcome::of(*revision, OK),
+            Self::LoggedIn => StepOutcome::of(0, OK),
+            Self::Failed(error) => StepOutcome {
+                is_refused: error.is_about_caller(),
+                ..StepOutcome::of(0, outcome_of(error))
+            },
+            Self::Left | Self::Items(_) => StepOutcome::of(0, UNKNOWN),
         }
     }
 }
@@ -146,7 +149,7 @@ fn outcome_of(error: &ApiError) -> &'static str {
 }
 
 /// Receives each step with its outcome.
-type Visit<'v> = &'v mut dyn FnMut(&AuditedStep<'_>, Verdict);
+type StepVisitor<'v> = &'v mut dyn FnMut(&AuditedStep<'_>, StepOutcome);
 
 impl Steps {
     /// The steps of an HTTP request to `path` that is rejected before its body is read.
@@ -156,25 +159,28 @@ impl Steps {
 
     /// Calls `visit` for each step, in order. A transaction that ran has only the steps of one
     /// branch.
-    pub fn each(&self, ended: &Ended<'_>, visit: Visit<'_>) {
+    pub fn each(&self, ended: &Ended<'_>, visit: StepVisitor<'_>) {
         match self {
             Self::Whole(class, method, target) => {
                 let class = *class;
                 let method = *method;
-                visit(&AuditedStep { class, method, target, keys: Keys::None }, ended.verdict());
+                visit(
+                    &AuditedStep { class, method, target, keys: Keys::None },
+                    ended.step_outcome(),
+                );
             }
             Self::Scoped(class, method, target, start, end) => {
                 let step = on(*class, method, interval(start, end));
-                visit(&AuditedStep { target, ..step }, ended.verdict());
+                visit(&AuditedStep { target, ..step }, ended.step_outcome());
             }
             Self::Keys(class, method, keys) => {
                 for (index, key) in keys.iter().enumerate() {
                     let step = on(*class, method, Keys::One(key));
-                    visit(&step, ended.item(index).verdict());
+                    visit(&step, ended.item(index).step_outcome());
                 }
             }
             Self::Interval(class, method, start, end) => {
-                visit(&on(*class, method, interval(start, end)), ended.verdict());
+                visit(&on(*class, method, interval(start, end)), ended.step_outcome());
             }
             Self::Operations(operations) => {
                 for (index, operation) in operations.iter().enumerate() {
@@ -190,9 +196,9 @@ fn on<'a>(class: Class, method: &'static str, keys: Keys<'a>) -> AuditedStep<'a>
     AuditedStep { class, method, target: "", keys }
 }
 
-fn each_of(operation: &kv::Operation, ended: &Ended<'_>, visit: Visit<'_>) {
+fn each_of(operation: &kv::Operation, ended: &Ended<'_>, visit: StepVisitor<'_>) {
     use kv::Operation as O;
-    let verdict = ended.verdict();
+    let step_outcome = ended.step_outcome();
     let (method, keys) = match operation {
         O::Put(put) => ("put", Keys::One(&put.key)),
         O::Delete(delete) => ("delete", Keys::One(&delete.key)),
@@ -209,7 +215,7 @@ fn each_of(operation: &kv::Operation, ended: &Ended<'_>, visit: Visit<'_>) {
                 Ended::Ran(_, kv::Outcome::Txn(ran)) => ran.revision_of(step).0,
                 _ => 0,
             };
-            return each_of_txn(txn, ran, &revision_of, verdict, visit);
+            return each_of_txn(txn, ran, &revision_of, step_outcome, visit);
         }
         O::Etcd(txn) => {
             let ran = match ended {
@@ -218,26 +224,26 @@ fn each_of(operation: &kv::Operation, ended: &Ended<'_>, visit: Visit<'_>) {
                 _ => None,
             };
             let ran = ran.map(|ran| (ran.succeeded, ran.results.as_slice()));
-            return each_of_etcd(txn, ran, verdict, visit);
+            return each_of_etcd(txn, ran, step_outcome, visit);
         }
-        O::EtcdAuth(auth) => return on_users(auth, verdict, visit),
+        O::EtcdAuth(auth) => return on_users(auth, step_outcome, visit),
         O::EtcdAlarm(alarm) => {
             let (class, method) = match alarm.action() {
                 EtcdAlarmAction::List => (Class::Read, "list_alarms"),
                 EtcdAlarmAction::Raise => (Class::Admin, "raise_alarm"),
                 EtcdAlarmAction::Clear => (Class::Admin, "clear_alarm"),
             };
-            return visit(&on(class, method, Keys::None), verdict);
+            return visit(&on(class, method, Keys::None), step_outcome);
         }
         O::Compact(compact) => {
             let target = format!("revision {}", compact.revision);
             let step = on(Class::Admin, "compact", Keys::None);
-            return visit(&AuditedStep { target: &target, ..step }, verdict);
+            return visit(&AuditedStep { target: &target, ..step }, step_outcome);
         }
         // No API creates other operations, and the router rejects them.
         _ => ("other", Keys::None),
     };
-    visit(&on(Class::Write, method, keys), verdict);
+    visit(&on(Class::Write, method, keys), step_outcome);
 }
 
 fn interval<'a>(start: &'a Bytes, end: &'a Bytes) -> Keys<'a> {
@@ -251,8 +257,8 @@ fn each_of_txn(
     txn: &Txn,
     ran: Option<(bool, &[TxnResult])>,
     revision_of: &dyn Fn(usize) -> u64,
-    verdict: Verdict,
-    visit: Visit<'_>,
+    step_outcome: StepOutcome,
+    visit: StepVisitor<'_>,
 ) {
     use TxnOperation as O;
     for compare in &txn.compares {
@@ -261,7 +267,7 @@ fn each_of_txn(
         } else {
             interval(&compare.key, &compare.end)
         };
-        visit(&on(Class::Read, "compare", keys), verdict);
+        visit(&on(Class::Read, "compare", keys), step_outcome);
     }
     for (branch, steps) in [(true, &txn.success), (false, &txn.failure)] {
         if ran.is_some_and(|(succeeded, _)| succeeded != branch) {
@@ -291,16 +297,16 @@ fn each_of_txn(
                         }
                         _ => None,
                     };
-                    each_of_txn(nested, ran, &|_| 0, verdict, visit);
+                    each_of_txn(nested, ran, &|_| 0, step_outcome, visit);
                     continue;
                 }
                 None => continue,
             };
-            let verdict = match revision_of(number) {
-                0 => verdict,
-                revision => Verdict { revision, ..verdict },
+            let step_outcome = match revision_of(number) {
+                0 => step_outcome,
+                revision => StepOutcome { revision, ..step_outcome },
             };
-            visit(&on(class, method, keys), verdict.if_any(removed));
+            visit(&on(class, method, keys), step_outcome.if_any(removed));
         }
     }
 }
@@ -309,11 +315,11 @@ fn each_of_txn(
 fn each_of_etcd(
     txn: &EtcdTxn,
     ran: Option<(bool, &[EtcdResult])>,
-    verdict: Verdict,
-    visit: Visit<'_>,
+    step_outcome: StepOutcome,
+    visit: StepVisitor<'_>,
 ) {
     for compare in &txn.compares {
-        visit(&on(Class::Read, "compare", of_etcd(&compare.keys())), verdict);
+        visit(&on(Class::Read, "compare", of_etcd(&compare.keys())), step_outcome);
     }
     for (branch, steps) in [(true, &txn.success), (false, &txn.failure)] {
         if ran.is_some_and(|(succeeded, _)| succeeded != branch) {
@@ -326,18 +332,18 @@ fn each_of_etcd(
                     let keys = range.keys();
                     let is_one = matches!(keys, EtcdKeys::One(_));
                     let method = if is_one { "get" } else { "scan" };
-                    visit(&on(Class::Read, method, of_etcd(&keys)), verdict);
+                    visit(&on(Class::Read, method, of_etcd(&keys)), step_outcome);
                 }
                 Some(EtcdOperation::Put(put)) => {
-                    visit(&on(Class::Write, "put", Keys::One(&put.key)), verdict);
+                    visit(&on(Class::Write, "put", Keys::One(&put.key)), step_outcome);
                 }
                 Some(EtcdOperation::DeleteRange(delete)) => {
                     let removed = match result {
                         Some(EtcdResult::DeleteRange { count, .. }) => Some(*count),
                         _ => None,
                     };
-                    let verdict = verdict.if_any(removed);
-                    visit(&on(Class::Write, "delete", of_etcd(&delete.keys())), verdict);
+                    let step_outcome = step_outcome.if_any(removed);
+                    visit(&on(Class::Write, "delete", of_etcd(&delete.keys())), step_outcome);
                 }
                 Some(EtcdOperation::Txn(nested)) => {
                     let ran = match result {
@@ -346,7 +352,7 @@ fn each_of_etcd(
                         }
                         _ => None,
                     };
-                    each_of_etcd(nested, ran, verdict, visit);
+                    each_of_etcd(nested, ran, step_outcome, visit);
                 }
                 None => {}
             }
@@ -362,7 +368,7 @@ fn of_etcd(keys: &EtcdKeys) -> Keys<'_> {
 }
 
 /// Visits an operation on the users of an etcd keyspace. Of a user, only the name is recorded.
-fn on_users(auth: &EtcdAuth, verdict: Verdict, visit: Visit<'_>) {
+fn on_users(auth: &EtcdAuth, step_outcome: StepOutcome, visit: StepVisitor<'_>) {
     use EtcdAuthChange as C;
     let user = |name: &str| format!("user {name}");
     let role = |name: &str| format!("role {name}");
@@ -396,11 +402,11 @@ fn on_users(auth: &EtcdAuth, verdict: Verdict, visit: Visit<'_>) {
         }
         Some(C::Status(()) | C::UserGet(_) | C::UserList(()) | C::RoleGet(_) | C::RoleList(()))
         | None => {
-            return visit(&on(Class::Read, "list_users", Keys::None), verdict);
+            return visit(&on(Class::Read, "list_users", Keys::None), step_outcome);
         }
     };
     let keys = keys.as_ref().map_or(Keys::None, of_etcd);
-    visit(&AuditedStep { target: &target, ..on(Class::Admin, method, keys) }, verdict);
+    visit(&AuditedStep { target: &target, ..on(Class::Admin, method, keys) }, step_outcome);
 }
 
 #[cfg(test)]
@@ -414,13 +420,13 @@ mod tests {
     /// The methods of the steps with their targets, keys and outcomes.
     fn told(steps: &Steps, ended: &Ended<'_>) -> Vec<String> {
         let mut told = Vec::new();
-        steps.each(ended, &mut |step, verdict| {
+        steps.each(ended, &mut |step, step_outcome| {
             let key = match step.keys {
                 Keys::None => step.target.to_owned(),
                 Keys::One(key) => String::from_utf8_lossy(key).into_owned(),
                 Keys::Interval { start, end } => format!("{start:?}..{end:?}"),
             };
-            told.push(format!("{} {key}: {}", step.method, verdict.outcome));
+            told.push(format!("{} {key}: {}", step.method, step_outcome.outcome));
         });
         told
     }

@@ -55,14 +55,14 @@ pub struct Drawn {
 /// # Errors
 /// [`ApiError::FailedPrecondition`], [`ApiError::AlreadyExists`], [`ApiError::Invalid`],
 /// [`ApiError::TooLarge`]: the record may be half changed, and must not be written.
-pub fn apply(record: &mut AuthRecord, change: &Change, drawn: &Drawn) -> Result<(), ApiError> {
+pub fn apply(record: &mut AuthRecord, change: &Change, inputs: &Drawn) -> Result<(), ApiError> {
     let next = record.revision + 1;
     if record.token_key.is_empty() {
-        record.token_key = drawn.token_key.clone();
+        record.token_key = inputs.token_key.clone();
     }
     match change {
-        Change::Enabled(enabled) => enable(record, *enabled, drawn),
-        Change::AddUser(add) => add_user(record, add, drawn)?,
+        Change::Enabled(enabled) => enable(record, *enabled, inputs),
+        Change::AddUser(add) => add_user(record, add, inputs)?,
         Change::DeleteUser(name) => {
             user(record, name)?;
             record.users.retain(|user| user.name != *name);
@@ -70,7 +70,7 @@ pub fn apply(record: &mut AuthRecord, change: &Change, drawn: &Drawn) -> Result<
         Change::SetPassword(set) => {
             let user = user(record, &set.name)?;
             // Tokens that were issued before the revision `tokens_from` are invalid.
-            (user.password_hash, user.tokens_from) = (drawn.password_hash.clone(), next);
+            (user.password_hash, user.tokens_from) = (inputs.password_hash.clone(), next);
         }
         Change::GrantRole(v1::UserRole { user: name, role }) => {
             has_role(record, role)?;
@@ -98,31 +98,31 @@ pub fn apply(record: &mut AuthRecord, change: &Change, drawn: &Drawn) -> Result<
         }
         Change::AddKey(v1::AddKey { user: name, note }) => {
             at_most("note size in bytes", NAME_BYTES_MAX, note.len())?;
-            let id = drawn.key.id.clone();
+            let id = inputs.key.id.clone();
             let note = note.clone();
-            let key = Some(ApiKey { id, note, created_at_ms: drawn.now_ms });
+            let key = Some(ApiKey { id, note, created_at_ms: inputs.now_ms });
             let keys = &mut user(record, name)?.keys;
-            keys.push(AuthKey { key, secret_hash: drawn.key.secret_hash.clone() });
+            keys.push(AuthKey { key, secret_hash: inputs.key.secret_hash.clone() });
             at_most("number of API keys per user", ITEMS_MAX, keys.len())?;
         }
         Change::DeleteKey(id) => delete_key(record, id)?,
-        Change::RenewTokenKey(renew) => renew_token_key(record, renew.end_tokens, drawn),
+        Change::RenewTokenKey(renew) => renew_token_key(record, renew.end_tokens, inputs),
         Change::PutTenant(put) => {
-            tenants::put(record, &put.tenant.clone().unwrap_or_default(), drawn.has_owners)?;
+            tenants::put(record, &put.tenant.clone().unwrap_or_default(), inputs.has_owners)?;
         }
-        Change::DeleteTenant(name) => tenants::delete(record, name, drawn.has_owners)?,
+        Change::DeleteTenant(name) => tenants::delete(record, name, inputs.has_owners)?,
     }
     record.revision = next;
-    check_result(record, drawn)
+    check_result(record, inputs)
 }
 
 /// Rejects a record that exceeds the limits, or that no administrator could change again.
-pub(super) fn check_result(record: &AuthRecord, drawn: &Drawn) -> Result<(), ApiError> {
+pub(super) fn check_result(record: &AuthRecord, inputs: &Drawn) -> Result<(), ApiError> {
     at_most("number of users", USERS_MAX, record.users.len())?;
     at_most("number of roles", ROLES_MAX, record.roles.len())?;
     let bytes = record.encoded_len() - tenants::check_all(record)?;
     at_most("total size of users and roles in bytes", RECORD_BYTES_MAX, bytes)?;
-    let is_reachable = drawn.is_always_administrator || has_administrator(record);
+    let is_reachable = inputs.is_always_administrator || has_administrator(record);
     if record.enabled && !is_reachable {
         return Err(refused(
             "this change would lock out all administrators: first give a user with the role root \
@@ -137,18 +137,18 @@ pub(super) fn refused(text: impl Into<String>) -> ApiError {
 }
 
 /// Enables or disables authentication. Tokens from an earlier period do not become valid again.
-fn enable(record: &mut AuthRecord, enabled: bool, drawn: &Drawn) {
+fn enable(record: &mut AuthRecord, enabled: bool, inputs: &Drawn) {
     if enabled && !record.enabled {
-        renew_token_key(record, true, drawn);
+        renew_token_key(record, true, inputs);
     }
     record.enabled = enabled;
 }
 
 /// Replaces the key that signs tokens. Existing tokens are revoked if `end_tokens` is set, and
 /// otherwise stay valid until they expire.
-pub(super) fn renew_token_key(record: &mut AuthRecord, end_tokens: bool, drawn: &Drawn) {
-    let previous = std::mem::replace(&mut record.token_key, drawn.token_key.clone());
-    record.token_key_since_ms = drawn.now_ms;
+pub(super) fn renew_token_key(record: &mut AuthRecord, end_tokens: bool, inputs: &Drawn) {
+    let previous = std::mem::replace(&mut record.token_key, inputs.token_key.clone());
+    record.token_key_since_ms = inputs.now_ms;
     record.former_token_key = if end_tokens { Bytes::new() } else { previous };
     if end_tokens {
         // This also ends the requests and streams that were authenticated with them.
@@ -157,7 +157,7 @@ pub(super) fn renew_token_key(record: &mut AuthRecord, end_tokens: bool, drawn: 
     }
 }
 
-fn add_user(record: &mut AuthRecord, add: &v1::AddUser, drawn: &Drawn) -> Result<(), ApiError> {
+fn add_user(record: &mut AuthRecord, add: &v1::AddUser, inputs: &Drawn) -> Result<(), ApiError> {
     let name = name_of("user", &add.name)?;
     if record.users.iter().any(|user| user.name == name) {
         return Err(ApiError::AlreadyExists(format!("user {name:?}")));
@@ -174,7 +174,7 @@ fn add_user(record: &mut AuthRecord, add: &v1::AddUser, drawn: &Drawn) -> Result
     let user = AuthUser {
         name,
         roles,
-        password_hash: drawn.password_hash.clone(),
+        password_hash: inputs.password_hash.clone(),
         // Tokens of an earlier user of the same name are not valid either.
         tokens_from: record.revision + 1,
         keys: Vec::new(),
@@ -332,7 +332,7 @@ mod tests {
 
     use super::*;
 
-    fn drawn(password: &'static str) -> Drawn {
+    fn inputs(password: &'static str) -> Drawn {
         Drawn {
             token_key: vec![1; 32].into(),
             password_hash: password.into(),
@@ -355,9 +355,9 @@ mod tests {
     }
 
     /// Makes a change as range 0 does: a refused one leaves the record as it was.
-    fn make(record: &mut AuthRecord, change: &Change, drawn: &Drawn) -> Result<(), ApiError> {
+    fn make(record: &mut AuthRecord, change: &Change, inputs: &Drawn) -> Result<(), ApiError> {
         let mut next = record.clone();
-        apply(&mut next, change, drawn)?;
+        apply(&mut next, change, inputs)?;
         *record = next;
         Ok(())
     }
@@ -365,13 +365,13 @@ mod tests {
     #[test]
     fn users_are_enabled_only_with_an_administrator_who_can_prove_it_and_one_stays() {
         let mut record = AuthRecord::default();
-        let (nothing, secret) = (drawn(""), drawn("hash"));
+        let (nothing, secret) = (inputs(""), inputs("hash"));
         let enable = Change::Enabled(true);
         assert!(make(&mut record, &enable, &nothing).is_err());
         make(&mut record, &add("root", ""), &nothing).unwrap();
         assert!(make(&mut record, &enable, &nothing).is_err(), "root has neither password nor key");
-        let certified = Drawn { is_always_administrator: true, ..drawn("") };
-        assert!(make(&mut record.clone(), &enable, &certified).is_ok());
+        let certificate_user = Drawn { is_always_administrator: true, ..inputs("") };
+        assert!(make(&mut record.clone(), &enable, &certificate_user).is_ok());
         let set = v1::SetPassword { name: "root".into(), ..v1::SetPassword::default() };
         make(&mut record, &Change::SetPassword(set.clone()), &secret).unwrap();
         make(&mut record, &enable, &nothing).unwrap();
@@ -387,7 +387,7 @@ mod tests {
 
     #[test]
     fn a_role_has_one_permission_for_each_prefix_and_goes_only_when_nobody_has_it() {
-        let (mut record, nothing) = (AuthRecord::default(), drawn(""));
+        let (mut record, nothing) = (AuthRecord::default(), inputs(""));
         make(&mut record, &Change::AddRole("some".into()), &nothing).unwrap();
         for prefix in ["b/", "a/", "b/"] {
             make(&mut record, &grant("shop", prefix, true, false), &nothing).unwrap();
@@ -406,7 +406,7 @@ mod tests {
 
     #[test]
     fn changes_that_mean_nothing_are_refused() {
-        let (mut record, nothing) = (AuthRecord::default(), drawn(""));
+        let (mut record, nothing) = (AuthRecord::default(), inputs(""));
         make(&mut record, &Change::AddRole("some".into()), &nothing).unwrap();
         make(&mut record, &add("anna", ""), &nothing).unwrap();
         let long = "a".repeat(NAME_BYTES_MAX + 1);
@@ -436,10 +436,10 @@ mod tests {
 
     #[test]
     fn a_renewed_key_leaves_tokens_the_rest_of_their_time_unless_they_are_to_end() {
-        let (mut record, first) = (AuthRecord::default(), drawn(""));
+        let (mut record, first) = (AuthRecord::default(), inputs(""));
         make(&mut record, &add("anna", ""), &first).unwrap();
         let renew = |end_tokens| Change::RenewTokenKey(v1::RenewTokenKey { end_tokens });
-        let second = Drawn { token_key: vec![2; 32].into(), now_ms: 9, ..drawn("") };
+        let second = Drawn { token_key: vec![2; 32].into(), now_ms: 9, ..inputs("") };
         make(&mut record, &renew(false), &second).unwrap();
         assert_eq!(
             (&record.token_key, &record.former_token_key),
@@ -455,7 +455,7 @@ mod tests {
     fn a_list_of_roles_that_is_too_long_is_not_looked_through() {
         let (name, roles) = ("anna".to_owned(), vec!["none".to_owned(); ITEMS_MAX + 1]);
         let add = Change::AddUser(v1::AddUser { name, roles, ..v1::AddUser::default() });
-        let refused = make(&mut AuthRecord::default(), &add, &drawn("")).unwrap_err();
+        let refused = make(&mut AuthRecord::default(), &add, &inputs("")).unwrap_err();
         assert!(matches!(refused, ApiError::TooLarge { .. }), "{refused}");
     }
 
@@ -468,31 +468,31 @@ mod tests {
         };
         let users = (1_000..5_000).map(user).collect();
         let mut record = AuthRecord { users, ..AuthRecord::default() };
-        let large = Drawn { password_hash: vec![b'h'; 200_000].into(), ..drawn("") };
+        let large = Drawn { password_hash: vec![b'h'; 200_000].into(), ..inputs("") };
         let refused = make(&mut record, &add("anna", ""), &large).unwrap_err().to_string();
         assert!(refused.starts_with("total size of users and roles in bytes: "), "{refused}");
         let limit = format!(" exceeds the limit of {RECORD_BYTES_MAX}");
         assert!(refused.ends_with(&limit), "{refused}");
-        make(&mut record, &add("anna", ""), &drawn("hash")).unwrap();
+        make(&mut record, &add("anna", ""), &inputs("hash")).unwrap();
     }
 
     #[test]
     fn a_key_is_kept_as_a_hash_and_goes_by_its_id() {
-        let (mut record, drawn) = (AuthRecord::default(), drawn(""));
-        make(&mut record, &add("anna", ""), &drawn).unwrap();
+        let (mut record, inputs) = (AuthRecord::default(), inputs(""));
+        make(&mut record, &add("anna", ""), &inputs).unwrap();
         let key = v1::AddKey { user: "anna".into(), note: "ci".into() };
-        make(&mut record, &Change::AddKey(key), &drawn).unwrap();
-        let secret = drawn.key.text.splitn(3, '_').nth(2).unwrap();
+        make(&mut record, &Change::AddKey(key), &inputs).unwrap();
+        let secret = inputs.key.text.splitn(3, '_').nth(2).unwrap();
         let bytes = record.encode_to_vec();
         assert!(!bytes.windows(secret.len()).any(|part| part == secret.as_bytes()));
         let told = listed(&record).users[0].keys.clone();
         assert_eq!((told[0].note.as_str(), told[0].created_at_ms), ("ci", 5));
         // An operator who finds a leaked key may know nothing but its text.
-        for given in [&told[0].id, &drawn.key.text] {
+        for given in [&told[0].id, &inputs.key.text] {
             let (mut record, delete) = (record.clone(), Change::DeleteKey(given.clone()));
-            make(&mut record, &delete, &drawn).unwrap();
+            make(&mut record, &delete, &inputs).unwrap();
             assert!(listed(&record).users[0].keys.is_empty());
-            let refused = make(&mut record, &delete, &drawn).unwrap_err().to_string();
+            let refused = make(&mut record, &delete, &inputs).unwrap_err().to_string();
             assert!(!refused.contains(secret), "{refused}");
         }
     }

@@ -5,9 +5,9 @@
 //! [`Claims`] (user, revision, time of issue). The separate users of an etcd keyspace get tokens of
 //! the same format, with another signing key.
 //!
-//! [`Rules`] is a node's copy of the users and their keys. A [`Proof`] says which credential has
-//! authenticated a caller. A token carries the *revision* (version) of the users at which it was
-//! issued, so that a later password change can revoke it.
+//! [`Rules`] is a node's copy of the users and their keys. An [`AuthMethod`] says which credential
+//! has authenticated a caller. A token carries the *revision* (version) of the users at which it
+//! was issued, so that a later password change can revoke it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,7 +65,7 @@ pub fn id_in(given: &str) -> &str {
 
 /// Whether a credential looks like an API key or a token of the cluster. A keyspace with its own
 /// users has other tokens.
-pub(crate) fn is_of_cluster(credential: &[u8]) -> bool {
+pub(crate) fn is_cluster_credential(credential: &[u8]) -> bool {
     [KEY_PREFIX, TOKEN_PREFIX].iter().any(|prefix| credential.starts_with(prefix.as_bytes()))
 }
 
@@ -82,9 +82,13 @@ fn are_equal(one: &[u8], other: &[u8]) -> bool {
 impl Rules {
     /// Returns the user that a token or API key belongs to; `None` if it is not valid at the time
     /// `wall`.
-    pub(super) fn holder(&self, credential: &[u8], wall: Duration) -> Option<(Arc<str>, Proof)> {
+    pub(super) fn authenticated_user(
+        &self,
+        credential: &[u8],
+        wall: Duration,
+    ) -> Option<(Arc<str>, Proof)> {
         if let Some(signed) = credential.strip_prefix(TOKEN_PREFIX.as_bytes()) {
-            return self.holder_of_token(signed, wall);
+            return self.user_of_token(signed, wall);
         }
         let key = std::str::from_utf8(credential).ok()?.strip_prefix(KEY_PREFIX)?;
         let (id, secret) = key.split_once('_')?;
@@ -95,15 +99,14 @@ impl Rules {
         is_right.then(|| (known.user.clone(), Proof::Key(id.into())))
     }
 
-    fn holder_of_token(&self, signed: &[u8], wall: Duration) -> Option<(Arc<str>, Proof)> {
+    fn user_of_token(&self, signed: &[u8], wall: Duration) -> Option<(Arc<str>, Proof)> {
         let claims = self.verify(signed, wall)?;
         // A token from a clock that was far ahead must not be valid until that time.
         let age = wall.abs_diff(Duration::from_millis(claims.issued_ms));
         let is_node = claims.user == NODE_USER;
-        // `has_tokens_of` is false if the user's tokens from that revision were revoked.
         let is_valid = match is_node {
             true => age < NODE_TTL,
-            false => age < LOGIN_TTL && self.has_tokens_of(&claims.user, claims.revision),
+            false => age < LOGIN_TTL && self.are_tokens_valid(&claims.user, claims.revision),
         };
         is_valid.then(|| (claims.user.into(), Proof::Token(claims.revision)))
     }
@@ -150,8 +153,8 @@ mod tests {
         Rules::of(&AuthRecord { revision: 3, token_key, users: vec![anna], ..<_>::default() })
     }
 
-    fn name(holder: Option<(Arc<str>, Proof)>) -> Option<String> {
-        holder.map(|(user, _)| user.to_string())
+    fn name(authenticated_user: Option<(Arc<str>, Proof)>) -> Option<String> {
+        authenticated_user.map(|(user, _)| user.to_string())
     }
 
     #[test]
@@ -159,15 +162,15 @@ mod tests {
         let entropy = SimEntropy::new(1);
         let [one, other] = [(), ()].map(|()| NewKey::draw(&entropy));
         let rules = rules(&[&one], 0);
-        let holder = |text: &str| name(rules.holder(text.as_bytes(), NOW));
-        assert_eq!(holder(&one.text).as_deref(), Some("anna"));
-        assert_eq!(holder(&other.text), None);
+        let authenticated_user = |text: &str| name(rules.authenticated_user(text.as_bytes(), NOW));
+        assert_eq!(authenticated_user(&one.text).as_deref(), Some("anna"));
+        assert_eq!(authenticated_user(&other.text), None);
         assert_eq!([id_in(&one.text), id_in(&one.id)], [one.id.as_str(); 2]);
         let mixed = format!("hfk_{}_{}", one.id, other.text.splitn(3, '_').nth(2).unwrap());
         let cut = &one.text[..one.text.len() - 1];
         let longer = format!("{}a", one.text);
         for wrong in [mixed.as_str(), cut, "", "hfk_", "hfk__", &one.id, &longer] {
-            assert_eq!(holder(wrong), None, "{wrong}");
+            assert_eq!(authenticated_user(wrong), None, "{wrong}");
         }
     }
 
@@ -175,16 +178,21 @@ mod tests {
     fn a_token_ends_after_its_time_and_with_the_password_it_was_got_for() {
         let entropy = SimEntropy::new(1);
         let token = |user| rules(&[], 0).token_for(user, NOW, &entropy).unwrap();
-        let holder = |rules: &Rules, token: &str, wall| name(rules.holder(token.as_bytes(), wall));
+        let authenticated_user = |rules: &Rules, token: &str, wall| {
+            name(rules.authenticated_user(token.as_bytes(), wall))
+        };
         let (anna, node) = (token("anna"), token(NODE_USER));
         let second = Duration::from_secs(1);
         let (same, changed) = (rules(&[], 3), rules(&[], 4));
-        assert_eq!(holder(&same, &anna, NOW + LOGIN_TTL - second).as_deref(), Some("anna"));
-        assert_eq!(holder(&same, &anna, NOW + LOGIN_TTL), None);
-        assert_eq!(holder(&changed, &anna, NOW), None);
-        assert_eq!(holder(&same, &token("bob"), NOW), None, "there is no such user");
-        assert_eq!(holder(&changed, &node, NOW).as_deref(), Some(NODE_USER));
-        assert_eq!(holder(&same, &node, NOW + NODE_TTL), None);
+        assert_eq!(
+            authenticated_user(&same, &anna, NOW + LOGIN_TTL - second).as_deref(),
+            Some("anna")
+        );
+        assert_eq!(authenticated_user(&same, &anna, NOW + LOGIN_TTL), None);
+        assert_eq!(authenticated_user(&changed, &anna, NOW), None);
+        assert_eq!(authenticated_user(&same, &token("bob"), NOW), None, "there is no such user");
+        assert_eq!(authenticated_user(&changed, &node, NOW).as_deref(), Some(NODE_USER));
+        assert_eq!(authenticated_user(&same, &node, NOW + NODE_TTL), None);
         assert_eq!(Rules::default().token_for("anna", NOW, &entropy), None);
     }
 
@@ -203,12 +211,15 @@ mod tests {
         // As a node makes it that has not heard of the other key yet.
         let late = NOW + Duration::from_secs(1);
         let token = Rules::of(&first).token_for("anna", late, &SimEntropy::new(1)).unwrap();
-        let holder = |record: &AuthRecord, wall| {
-            name(Rules::of(record).holder(token.as_bytes(), wall)).is_some()
+        let authenticated_user = |record: &AuthRecord, wall| {
+            name(Rules::of(record).authenticated_user(token.as_bytes(), wall)).is_some()
         };
         let end = NOW + LOGIN_TTL;
-        assert!(holder(&second, late) && holder(&second, end - Duration::from_secs(1)));
-        assert!(!holder(&second, end), "whoever has the key could make another one");
-        assert!(!holder(&renewed(3, &second), late), "only the last key counts");
+        assert!(
+            authenticated_user(&second, late)
+                && authenticated_user(&second, end - Duration::from_secs(1))
+        );
+        assert!(!authenticated_user(&second, end), "whoever has the key could make another one");
+        assert!(!authenticated_user(&renewed(3, &second), late), "only the last key counts");
     }
 }

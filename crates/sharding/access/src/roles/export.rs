@@ -261,7 +261,7 @@ mod tests {
         content: &[u8],
         record: &mut AuthRecord,
     ) -> Result<ImportUsersResponse, ApiError> {
-        let drawn = Drawn {
+        let inputs = Drawn {
             token_key: "drawn".into(),
             password_hash: Bytes::new(),
             key: NewKey::default(),
@@ -269,7 +269,7 @@ mod tests {
             is_always_administrator: false,
             has_owners: true,
         };
-        ExportedUsers::parse(content)?.import(record, mode, &drawn)
+        ExportedUsers::parse(content)?.import(record, mode, &inputs)
     }
 
     #[test]

@@ -12,8 +12,8 @@
 //!
 //! Tenants are matched by their `owner`, an ID made of the name and a hash of the first CA, which
 //! stays the same if the CA is rotated. `has_owners` is false while the cluster runs at a version
-//! that does not store that ID. [`Drawn`] has that flag, the time, and a new random key for signing
-//! tokens. Users are compared in their `portable` form, without the state of their tokens.
+//! that does not store that ID. [`ChangeInputs`] has that flag, the time, and a new random key for
+//! signing tokens. Users are compared in their `portable` form, without the state of their tokens.
 //!
 //! Invariants:
 //! * A repeated import changes nothing. It has the same response, except that a replacement no
@@ -44,15 +44,15 @@ impl ExportedUsers {
         &self,
         record: &mut AuthRecord,
         mode: ImportMode,
-        drawn: &Drawn,
+        inputs: &Drawn,
     ) -> Result<ImportUsersResponse, ApiError> {
         let before = record.clone();
         let is_empty = record.users.is_empty() && record.tenants.is_empty();
         let mut response = ImportUsersResponse { imported: true, ..<_>::default() };
         match mode {
             ImportMode::Replace => {
-                response.conflicts = self.lacking(record);
-                self.replace(record, drawn.has_owners);
+                response.conflicts = self.only_in(record);
+                self.replace(record, inputs.has_owners);
             }
             ImportMode::Unspecified if !is_empty => {
                 return Ok(ImportUsersResponse { imported: self.is_in(record), ..response });
@@ -62,7 +62,7 @@ impl ExportedUsers {
                     // Nobody holds these roles.
                     record.roles.retain(|own| named(&self.roles, &own.name, |r| &r.name).is_none());
                 }
-                self.merge(record, drawn.has_owners, &mut response);
+                self.merge(record, inputs.has_owners, &mut response);
             }
         }
         if *record == before {
@@ -70,10 +70,10 @@ impl ExportedUsers {
         }
         if is_empty || mode == ImportMode::Replace || record.enabled != before.enabled {
             // `true` revokes all existing tokens.
-            renew_token_key(record, true, drawn);
+            renew_token_key(record, true, inputs);
         }
         record.revision += 1;
-        check_result(record, drawn).map(|()| response)
+        check_result(record, inputs).map(|()| response)
     }
 
     /// Replaces the users, roles and tenants of `record`. The caller must then raise its revision,
@@ -93,7 +93,7 @@ impl ExportedUsers {
     }
 
     /// Describes the users and tenants that only `record` has, which a replacement deletes.
-    fn lacking(&self, record: &AuthRecord) -> Vec<String> {
+    fn only_in(&self, record: &AuthRecord) -> Vec<String> {
         let users = record.users.iter().map(|user| &user.name);
         let users = users.filter(|name| named(&self.users, name, |one| &one.name).is_none());
         let tenants = record.tenants.iter().filter(|own| !self.has_tenant(own));

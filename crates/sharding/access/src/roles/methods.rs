@@ -27,23 +27,23 @@
 
 use crate::auth::Verb;
 
-use Needs::{Cluster, Node, Nothing, User, Verbs};
+use Requirement::{Cluster, Node, Nothing, User, Verbs};
 
-const READ: Needs = Verbs(&[Verb::Read]);
-const WRITE: Needs = Verbs(&[Verb::Write]);
-const READ_WRITE: Needs = Verbs(&[Verb::Read, Verb::Write]);
-const READ_WATCH: Needs = Verbs(&[Verb::Read, Verb::Watch]);
+const READ: Requirement = Verbs(&[Verb::Read]);
+const WRITE: Requirement = Verbs(&[Verb::Write]);
+const READ_WRITE: Requirement = Verbs(&[Verb::Read, Verb::Write]);
+const READ_WATCH: Requirement = Verbs(&[Verb::Read, Verb::Watch]);
 /// etcd's locks and elections, which are built from its other requests.
-const RECIPE: Needs = Verbs(&[Verb::Read, Verb::Write, Verb::Watch]);
-const WATCH: Needs = Verbs(&[Verb::Watch]);
-const LOCK: Needs = Verbs(&[Verb::Lock]);
-const ADMIN: Needs = Verbs(&[Verb::Admin]);
-const BACKUP: Needs = Verbs(&[Verb::Backup]);
-const ANY: Needs = Verbs(&[Verb::Any]);
+const RECIPE: Requirement = Verbs(&[Verb::Read, Verb::Write, Verb::Watch]);
+const WATCH: Requirement = Verbs(&[Verb::Watch]);
+const LOCK: Requirement = Verbs(&[Verb::Lock]);
+const ADMIN: Requirement = Verbs(&[Verb::Admin]);
+const BACKUP: Requirement = Verbs(&[Verb::Backup]);
+const ANY: Requirement = Verbs(&[Verb::Any]);
 
 /// The permission that a method requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Needs {
+pub enum Requirement {
     /// Nothing: the method reveals nothing about the cluster, or authenticates the caller.
     Nothing,
     /// To be a user.
@@ -58,7 +58,7 @@ pub enum Needs {
 }
 
 /// All methods by name, with what they need, and for which keys.
-pub const METHODS: &[(&str, Needs, &str)] = &[
+pub const METHODS: &[(&str, Requirement, &str)] = &[
     ("etcdserverpb.Auth/AuthDisable", ADMIN, "the keyspace"),
     ("etcdserverpb.Auth/AuthEnable", ADMIN, "the keyspace"),
     ("etcdserverpb.Auth/AuthStatus", ADMIN, "the keyspace"),

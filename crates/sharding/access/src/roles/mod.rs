@@ -36,10 +36,10 @@ use tokio::sync::watch;
 use crate::auth::Identity;
 
 pub use change::{Drawn, UserChange, apply, listed};
-pub(crate) use credentials::is_of_cluster;
+pub(crate) use credentials::is_cluster_credential;
 pub use credentials::{LOGIN_TTL, NewKey, id_in};
 pub use export::{ExportedUsers, export, exported};
-pub use methods::{METHODS, Needs, is_for_tenants, is_listed};
+pub use methods::{METHODS, Requirement, is_for_tenants, is_listed};
 pub use rules::{ROOT, Rules, check_administrator};
 pub use tenants::{check_tenant_size, settings_of};
 
@@ -165,7 +165,7 @@ impl Roles {
     }
 
     /// Whether every caller may do everything, given a map of this revision: there is no
-    /// [`Roles::doubt`], and authentication is disabled. Cost: two atomic loads.
+    /// [`Roles::unreliable_reason`], and authentication is disabled. Cost: two atomic loads.
     pub fn are_open(&self, map: Revision) -> bool {
         let is_known = map.0 < self.unseen_from.load(Ordering::Acquire);
         is_known && self.staleness_max.is_none() && !self.are_enabled()
@@ -196,13 +196,15 @@ impl Roles {
     /// over a certificate, and an invalid one makes the caller anonymous. Tokens of etcd keyspaces
     /// are ignored here. A tenant's client remains one, whatever it presents.
     pub fn identify(&self, caller: Identity, wall: Duration) -> Identity {
-        let token =
-            caller.token().filter(|token| is_of_cluster(token) && caller.tenant().is_none());
+        let token = caller
+            .token()
+            .filter(|token| is_cluster_credential(token) && caller.tenant().is_none());
         let Some(token) = token else { return caller };
-        let holder = self.rules().as_deref().and_then(|rules| rules.holder(token, wall));
-        match holder {
+        let authenticated_user =
+            self.rules().as_deref().and_then(|rules| rules.authenticated_user(token, wall));
+        match authenticated_user {
             Some((user, proof)) => caller.proven(user, proof),
-            None => caller.unproven(),
+            None => caller.without_user(),
         }
     }
 }

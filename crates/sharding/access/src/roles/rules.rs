@@ -15,7 +15,7 @@ use holdfast_model::DEFAULT_KEYSPACE;
 use holdfast_wire::system::v1::AuthRecord;
 use holdfast_wire::v1::{Permission, Role};
 
-use super::is_of_cluster;
+use super::is_cluster_credential;
 use super::queues::are_of_queue;
 use crate::auth::{Access, Identity, Keys, NODE_USER, Proof, Verb};
 use crate::errors::ApiError;
@@ -51,7 +51,7 @@ struct User {
     /// Tokens that were issued before this revision are invalid.
     tokens_from: u64,
     /// The permissions of each of its roles.
-    allowed: Vec<Arc<[Allowed]>>,
+    allowed: Vec<Arc<[PermissionInterval]>>,
 }
 
 /// An API key.
@@ -61,7 +61,7 @@ pub(super) struct Key {
 }
 
 /// A permission with the interval of its keys.
-struct Allowed {
+struct PermissionInterval {
     permission: Permission,
     /// The first key after those with the prefix; empty if there is none.
     end: Bytes,
@@ -79,10 +79,11 @@ impl Rules {
     pub(super) fn of(record: &AuthRecord) -> Self {
         let everything = Role { name: ROOT.to_owned(), permissions: vec![everything()] };
         let roles = record.roles.iter().chain([&everything]).map(|role| {
-            let allowed: Arc<[Allowed]> = role.permissions.iter().map(Allowed::of).collect();
+            let allowed: Arc<[PermissionInterval]> =
+                role.permissions.iter().map(PermissionInterval::of).collect();
             (role.name.as_str(), allowed)
         });
-        let roles: HashMap<&str, Arc<[Allowed]>> = roles.collect();
+        let roles: HashMap<&str, Arc<[PermissionInterval]>> = roles.collect();
         let (mut users, mut keys) = (HashMap::new(), HashMap::new());
         for user in &record.users {
             let name: Arc<str> = user.name.as_str().into();
@@ -145,7 +146,7 @@ impl Rules {
     }
 
     /// Whether the tokens that `user` got at `revision` are valid.
-    pub(super) fn has_tokens_of(&self, user: &str, revision: u64) -> bool {
+    pub(super) fn are_tokens_valid(&self, user: &str, revision: u64) -> bool {
         self.users.get(user).is_some_and(|user| revision >= user.tokens_from)
     }
 
@@ -189,7 +190,9 @@ impl Rules {
             CallerRole::Administrator => Ok(()),
             CallerRole::User(user) if user.is_some_and(|user| user.may(access)) => Ok(()),
             // A keyspace may have issued the token. Clients get a new one if it has expired.
-            CallerRole::User(_) if caller.token().is_some_and(|token| !is_of_cluster(token)) => {
+            CallerRole::User(_)
+                if caller.token().is_some_and(|token| !is_cluster_credential(token)) =>
+            {
                 Err(ApiError::Unauthenticated(INVALID.into()))
             }
             CallerRole::User(_) => Err(ApiError::PermissionDenied),
@@ -201,9 +204,9 @@ impl Rules {
         let name = caller.name();
         match caller.proof() {
             Proof::None => false,
-            Proof::Vouched | Proof::Certificate => true,
+            Proof::Trusted | Proof::Certificate => true,
             Proof::Key(id) => self.key(id).is_some_and(|key| *key.user == *name),
-            Proof::Token(revision) => name == NODE_USER || self.has_tokens_of(name, *revision),
+            Proof::Token(revision) => name == NODE_USER || self.are_tokens_valid(name, *revision),
         }
     }
 
@@ -239,25 +242,26 @@ impl User {
         let mut allowed = self.allowed.iter().flat_map(|role| role.iter());
         match access {
             Access::Observe => true,
-            Access::Administer => allowed.any(Allowed::is_of_cluster),
+            Access::Administer => allowed.any(PermissionInterval::is_cluster_admin),
             Access::ScheduleBackups => allowed.any(|one| one.has(Verb::Backup)),
             Access::In { keyspace, verb, keys } => {
                 let keyspace = if keyspace.is_empty() { DEFAULT_KEYSPACE } else { keyspace };
-                let covers = |one: &Allowed| one.covers(keys) || one.covers_queue(keys, verb);
+                let covers =
+                    |one: &PermissionInterval| one.covers(keys) || one.covers_queue(keys, verb);
                 allowed.any(|one| one.has(verb) && one.is_for(keyspace) && covers(one))
             }
         }
     }
 }
 
-impl Allowed {
+impl PermissionInterval {
     fn of(permission: &Permission) -> Self {
         let end = Interval::prefix(&permission.prefix).end;
         Self { permission: permission.clone(), end }
     }
 
     /// Whether it is to administer all keyspaces, and so the cluster.
-    fn is_of_cluster(&self) -> bool {
+    fn is_cluster_admin(&self) -> bool {
         administers_cluster(&self.permission)
     }
 
@@ -301,7 +305,7 @@ impl Allowed {
 /// than the rules of this node.
 ///
 /// # Errors
-/// As [`Rules::judge`].
+/// As [`Rules::check_permission`].
 pub fn check_administrator(record: &AuthRecord, caller: &Identity) -> Result<(), ApiError> {
     if caller.is_system() || !record.enabled {
         return Ok(());

@@ -28,7 +28,7 @@ use crate::errors::ApiError;
 use crate::roles::Rules;
 use passwords::{HighestCost, Passwords, cost_of};
 use token::Claims;
-use tokens::Tokens;
+use tokens::TokenExpiry;
 
 pub use passwords::{Caller, HASH_THREADS_MAX, PASSWORD_BYTES, Password};
 
@@ -63,13 +63,13 @@ impl Default for Settings {
 /// Issues and checks tokens, hashes and checks passwords.
 #[derive(Debug)]
 pub struct Users {
-    tokens: Tokens,
+    tokens: TokenExpiry,
     passwords: Passwords,
 }
 
 impl Users {
     pub fn new(settings: Settings) -> Self {
-        let tokens = Tokens::new(settings.token_ttl);
+        let tokens = TokenExpiry::new(settings.token_ttl);
         Self { tokens, passwords: Passwords::new(settings.bcrypt_cost) }
     }
 
@@ -86,7 +86,7 @@ impl Users {
     ) -> Result<Option<String>, ApiError> {
         let Some(key) = auth.token_key() else { return Ok(None) };
         let Some(token) = identity.token() else {
-            return Ok(identity.certified().map(ToOwned::to_owned));
+            return Ok(identity.certificate_user().map(ToOwned::to_owned));
         };
         let invalid = || ApiError::Unauthenticated("invalid auth token".into());
         let (claims, signature) = Claims::verify(token, key).ok_or_else(invalid)?;
@@ -134,10 +134,10 @@ impl Users {
         self.matches(caller, password, hash, pool, entropy, deadline).await
     }
 
-    /// Like [`Users::is_right`], for a user of the cluster.
+    /// Like [`Users::check_password`], for a user of the cluster.
     ///
     /// # Errors
-    /// As [`Users::is_right`].
+    /// As [`Users::check_password`].
     pub async fn is_right_in_cluster(
         &self,
         rules: &Rules,

@@ -121,7 +121,7 @@ pub(super) struct Passwords {
     /// Every user has a queue; names that no user has share one.
     users: Lane,
     /// The callers that wait in any lane, so that the oldest can be rejected.
-    waiting: Waiting,
+    waiting: RecentWaiters,
     cache: Arc<PasswordCache>,
 }
 
@@ -131,7 +131,7 @@ struct Lane {
     threads: Arc<Semaphore>,
     queues: Arc<Queues>,
     /// The heads of the queues, which wait for the thread.
-    line: Line,
+    wait_list: WaitList,
     /// The number of the next ticket.
     next: AtomicU64,
 }
@@ -139,20 +139,20 @@ struct Lane {
 /// The numbers of the callers that wait for a thread, in the order in which they get one. The lock
 /// is held briefly.
 #[derive(Debug, Default)]
-struct Line(Mutex<VecDeque<u64>>);
+struct WaitList(Mutex<VecDeque<u64>>);
 
-/// A caller in a line, which it leaves when this is dropped.
-struct InLine<'a> {
-    line: &'a Line,
+/// A caller in a wait list, which it leaves when this is dropped.
+struct WaitListEntry<'a> {
+    wait_list: &'a WaitList,
     number: u64,
 }
 
 /// The queues that have callers. The lock is held briefly.
-type Queues = Mutex<BTreeMap<Group, Queue>>;
+type Queues = Mutex<BTreeMap<QueueKey, Queue>>;
 
 /// Callers that share a queue.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Group {
+enum QueueKey {
     /// Logins for this name.
     Name(RangeId, String),
     /// Logins from this address. Hosts of one IPv6 network are different addresses, as with IPv4.
@@ -175,7 +175,7 @@ struct Queue {
 struct QueueTicket {
     number: u64,
     queues: Arc<Queues>,
-    group: Group,
+    group: QueueKey,
     grant: Arc<Semaphore>,
 }
 
@@ -187,7 +187,7 @@ struct ThreadGrant {
 
 /// The last callers that had to wait, the newest last. The lock is held briefly.
 #[derive(Debug, Default)]
-struct Waiting(Mutex<VecDeque<oneshot::Sender<()>>>);
+struct RecentWaiters(Mutex<VecDeque<oneshot::Sender<()>>>);
 
 /// A password to check.
 #[derive(Clone)]
@@ -195,16 +195,16 @@ struct Login {
     password: Password,
     /// The hash of the user's password; `None` if there is no such user.
     hash: Option<Bytes>,
-    seal: [u8; 32],
+    fingerprint: [u8; 32],
 }
 
-/// The cache of correct passwords. Each entry (a "seal") is an HMAC of the password and its hash,
-/// with a key that only this process has.
+/// The cache of correct passwords. Each entry is a fingerprint: an HMAC of the password and its
+/// hash, with a key that only this process has.
 #[derive(Default)]
 struct PasswordCache {
     key: OnceLock<[u8; 32]>,
     /// The newest is last. The lock is held briefly.
-    seals: Mutex<VecDeque<[u8; 32]>>,
+    fingerprints: Mutex<VecDeque<[u8; 32]>>,
 }
 
 impl fmt::Debug for PasswordCache {
@@ -214,7 +214,7 @@ impl fmt::Debug for PasswordCache {
 }
 
 impl PasswordCache {
-    fn seal(&self, hash: &[u8], password: &Password, entropy: &dyn Entropy) -> [u8; 32] {
+    fn fingerprint(&self, hash: &[u8], password: &Password, entropy: &dyn Entropy) -> [u8; 32] {
         let key = self.key.get_or_init(|| {
             let mut key = [0; 32];
             entropy.fill(&mut key);
@@ -225,19 +225,19 @@ impl PasswordCache {
         mac.chain_update(hash).chain_update(&password.0).finalize().into_bytes().into()
     }
 
-    fn has(&self, seal: &[u8; 32]) -> bool {
-        self.seals.lock().contains(seal)
+    fn has(&self, fingerprint: &[u8; 32]) -> bool {
+        self.fingerprints.lock().contains(fingerprint)
     }
 
-    fn add(&self, seal: [u8; 32]) {
-        let mut seals = self.seals.lock();
-        if seals.contains(&seal) {
+    fn add(&self, fingerprint: [u8; 32]) {
+        let mut fingerprints = self.fingerprints.lock();
+        if fingerprints.contains(&fingerprint) {
             return;
         }
-        if seals.len() >= CACHED_MAX {
-            seals.pop_front();
+        if fingerprints.len() >= CACHED_MAX {
+            fingerprints.pop_front();
         }
-        seals.push_back(seal);
+        fingerprints.push_back(fingerprint);
     }
 }
 
@@ -246,13 +246,13 @@ impl Lane {
         Self {
             threads: Arc::new(Semaphore::new(HASHES_PER_LANE_MAX)),
             queues: Arc::default(),
-            line: Line::default(),
+            wait_list: WaitList::default(),
             next: AtomicU64::default(),
         }
     }
 
     /// Joins the queue of `group`.
-    fn ticket(&self, group: Group) -> Result<QueueTicket, ApiError> {
+    fn ticket(&self, group: QueueKey) -> Result<QueueTicket, ApiError> {
         let mut queues = self.queues.lock();
         let queue = queues
             .entry(group.clone())
@@ -277,9 +277,9 @@ impl Lane {
         if is_needless() {
             return Ok(None);
         }
-        let in_line = self.line.join(ticket.number);
+        let wait_list_entry = self.wait_list.join(ticket.number);
         let thread = permit(&self.threads, deadline).await?;
-        drop(in_line);
+        drop(wait_list_entry);
         if is_needless() {
             return Ok(None);
         }
@@ -287,10 +287,10 @@ impl Lane {
     }
 }
 
-impl Line {
-    fn join(&self, number: u64) -> InLine<'_> {
+impl WaitList {
+    fn join(&self, number: u64) -> WaitListEntry<'_> {
         self.0.lock().push_back(number);
-        InLine { line: self, number }
+        WaitListEntry { wait_list: self, number }
     }
 
     /// Whether the caller with this number is among the next [`SERVED_SOON`].
@@ -303,11 +303,11 @@ impl Line {
     }
 }
 
-impl Drop for InLine<'_> {
+impl Drop for WaitListEntry<'_> {
     fn drop(&mut self) {
-        let mut line = self.line.0.lock();
-        if let Some(index) = line.iter().position(|number| *number == self.number) {
-            line.remove(index);
+        let mut wait_list = self.wait_list.0.lock();
+        if let Some(index) = wait_list.iter().position(|number| *number == self.number) {
+            wait_list.remove(index);
         }
     }
 }
@@ -324,7 +324,7 @@ impl Drop for QueueTicket {
     }
 }
 
-impl Waiting {
+impl RecentWaiters {
     /// Adds a caller. The returned receiver completes when later callers have displaced it.
     fn join(&self) -> oneshot::Receiver<()> {
         let (sender, displaced) = oneshot::channel();
@@ -368,7 +368,7 @@ impl Passwords {
             names: Lane::new(),
             addresses: Lane::new(),
             users: Lane::new(),
-            waiting: Waiting::default(),
+            waiting: RecentWaiters::default(),
             cache: Arc::default(),
         }
     }
@@ -387,7 +387,7 @@ impl Passwords {
         let cost = self.cost;
         let mut salt = [0; 16];
         entropy.fill(&mut salt);
-        let ticket = self.users.ticket(Group::Storing)?;
+        let ticket = self.users.ticket(QueueKey::Storing)?;
         let grant = self.users.acquire(ticket, || false, deadline).await?;
         let job = move || bcrypt::hash_with_salt(password.0, cost, salt);
         let hashed = work(pool, grant, job).await?;
@@ -430,16 +430,16 @@ impl Passwords {
     ) -> Result<bool, ApiError> {
         // An unknown name costs an HMAC of the same length.
         let sealed = hash.as_deref().unwrap_or(&[0; HASH_BYTES]);
-        let seal = self.cache.seal(sealed, &password, entropy);
+        let fingerprint = self.cache.fingerprint(sealed, &password, entropy);
         // Checked again after the wait: an earlier caller may have had the same password.
-        let is_cached = || self.cache.has(&seal);
+        let is_cached = || self.cache.has(&fingerprint);
         if is_cached() {
             return Ok(true);
         }
-        let login = Login { password, hash, seal };
+        let login = Login { password, hash, fingerprint };
         let highest = || self.guess_cost(highest());
-        let by_name = self.names.ticket(Group::Name(caller.range, caller.name.to_owned()));
-        let by_address = self.addresses.ticket(Group::Address(caller.range, caller.address));
+        let by_name = self.names.ticket(QueueKey::Name(caller.range, caller.name.to_owned()));
+        let by_address = self.addresses.ticket(QueueKey::Address(caller.range, caller.address));
         let number = by_name.as_ref().ok().map(|ticket| ticket.number);
         let is_begun = AtomicBool::new(false);
         let tickets = [(&self.names, by_name), (&self.addresses, by_address)];
@@ -460,13 +460,13 @@ impl Passwords {
         };
         let among_users = async {
             let is_user = login.hash.is_some();
-            let name = || Group::Name(caller.range, caller.name.to_owned());
-            let group = if is_user { name() } else { Group::UnknownNames };
+            let name = || QueueKey::Name(caller.range, caller.name.to_owned());
+            let group = if is_user { name() } else { QueueKey::UnknownNames };
             let ticket = self.users.ticket(group)?;
             let grant = self.users.acquire(ticket, is_cached, deadline).await?;
             // If no other caller waits for this thread, it may as well try to be faster.
-            let is_next = || number.is_some_and(|number| self.names.line.is_soon(number));
-            let is_soon = || is_next() && !self.users.line.is_empty();
+            let is_next = || number.is_some_and(|number| self.names.wait_list.is_soon(number));
+            let is_soon = || is_next() && !self.users.wait_list.is_empty();
             if grant.is_some() && (is_begun.load(Ordering::Relaxed) || is_soon()) {
                 return Ok(false);
             }
@@ -505,7 +505,7 @@ impl Passwords {
             let is_right = login.is_right(highest);
             if is_right {
                 // Cached here, so that a caller who was rejected meanwhile succeeds the next time.
-                cache.add(login.seal);
+                cache.add(login.fingerprint);
             }
             is_right
         };
@@ -630,8 +630,8 @@ mod tests {
         };
         assert_eq!(login("anna", "p").await, Ok(true));
         let tickets = |_| {
-            let by_name = passwords.names.ticket(Group::Name(ANNA.range, "anna".to_owned()));
-            [by_name, passwords.addresses.ticket(Group::Address(ANNA.range, None))]
+            let by_name = passwords.names.ticket(QueueKey::Name(ANNA.range, "anna".to_owned()));
+            [by_name, passwords.addresses.ticket(QueueKey::Address(ANNA.range, None))]
         };
         let crowd: Result<Vec<_>, _> = (0..CALLERS_PER_QUEUE_MAX).flat_map(tickets).collect();
         assert!(crowd.is_ok());

@@ -18,7 +18,7 @@ const USES_MAX: usize = 16_384;
 
 /// The last use of each token.
 #[derive(Debug)]
-pub(super) struct Tokens {
+pub(super) struct TokenExpiry {
     time_to_live: Duration,
     /// Locked for a lookup and an insertion; every request of a keyspace with users does both.
     uses: Mutex<Uses>,
@@ -33,7 +33,7 @@ struct Uses {
     older: HashMap<Signature, Duration>,
 }
 
-impl Tokens {
+impl TokenExpiry {
     pub fn new(time_to_live: Duration) -> Self {
         Self { time_to_live, uses: Mutex::default() }
     }
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn a_token_lives_on_while_it_is_used_and_ends_when_it_is_not() {
-        let tokens = Tokens::new(LIFE);
+        let tokens = TokenExpiry::new(LIFE);
         let claims = statement(0);
         for now in [0, 299, 598, 800] {
             assert!(tokens.is_alive(&claims, signature(1), at(now), at(now)), "{now}");
@@ -108,21 +108,21 @@ mod tests {
 
     #[test]
     fn a_wall_clock_that_jumps_ahead_ends_no_token_in_use() {
-        let tokens = Tokens::new(LIFE);
+        let tokens = TokenExpiry::new(LIFE);
         assert!(tokens.is_alive(&statement(0), signature(1), at(1), at(1)));
         assert!(tokens.is_alive(&statement(0), signature(1), at(10_000), at(2)));
     }
 
     #[test]
     fn a_token_from_a_clock_that_was_far_ahead_is_refused() {
-        let tokens = Tokens::new(LIFE);
+        let tokens = TokenExpiry::new(LIFE);
         assert!(tokens.is_alive(&statement(11_000), signature(1), at(10), at(1)));
         assert!(!tokens.is_alive(&statement(3_600_000), signature(2), at(10), at(1)));
     }
 
     #[test]
     fn no_more_uses_are_kept_than_may_be() {
-        let tokens = Tokens::new(LIFE);
+        let tokens = TokenExpiry::new(LIFE);
         for number in 0..3 * USES_MAX {
             assert!(tokens.is_alive(&statement(0), signature(number), at(1), at(1)));
         }

@@ -1,4 +1,4 @@
-//! The number of requests ("calls") to each range (shard) during the last hour, by minute.
+//! The number of requests to each range (shard) during the last hour, by minute.
 //!
 //! It is built from the samples of [`crate::hot_keys`], so it costs nothing per request. A minute
 //! takes 24 bytes for each range that got a request.
@@ -14,13 +14,13 @@ const MINUTES_MAX: u64 = 60;
 
 /// Counted reads and writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Calls {
+pub(crate) struct RequestCounts {
     pub reads: u64,
     pub writes: u64,
 }
 
-impl Calls {
-    /// Returns the same calls, each counted `factor` times.
+impl RequestCounts {
+    /// Returns the same requests, each counted `factor` times.
     #[must_use]
     pub fn times(self, factor: u64) -> Self {
         Self { reads: self.reads * factor, writes: self.writes * factor }
@@ -31,7 +31,7 @@ impl Calls {
         self.reads + self.writes
     }
 
-    /// Describes the calls on `range`; `per_second` converts a count into a rate.
+    /// Describes the requests on `range`; `per_second` converts a count into a rate.
     pub fn message(self, range: RangeId, per_second: impl Fn(u64) -> u64) -> v1::RangeCalls {
         let writes_per_s = per_second(self.writes);
         let calls_per_s = per_second(self.reads) + writes_per_s;
@@ -39,20 +39,21 @@ impl Calls {
     }
 }
 
-impl AddAssign for Calls {
+impl AddAssign for RequestCounts {
     fn add_assign(&mut self, more: Self) {
         self.reads += more.reads;
         self.writes += more.writes;
     }
 }
 
-/// The counted calls of the last minutes, the oldest first. Minutes without calls are missing.
+/// The counted requests of the last minutes, the oldest first. Minutes without requests are
+/// missing.
 #[derive(Default)]
-pub(crate) struct CallHistory(VecDeque<(u64, BTreeMap<RangeId, Calls>)>);
+pub(crate) struct RequestHistory(VecDeque<(u64, BTreeMap<RangeId, RequestCounts>)>);
 
-impl CallHistory {
-    /// Adds calls of `minute`, which must not be older than the newest one.
-    pub fn add(&mut self, minute: u64, calls: &BTreeMap<RangeId, Calls>) {
+impl RequestHistory {
+    /// Adds requests of `minute`, which must not be older than the newest one.
+    pub fn add(&mut self, minute: u64, calls: &BTreeMap<RangeId, RequestCounts>) {
         while self.0.front().is_some_and(|(oldest, _)| oldest + MINUTES_MAX < minute) {
             self.0.pop_front();
         }
@@ -86,11 +87,11 @@ mod tests {
 
     const RANGE: RangeId = RangeId(7);
 
-    fn calls(reads: u64, writes: u64) -> BTreeMap<RangeId, Calls> {
-        BTreeMap::from([(RANGE, Calls { reads, writes })])
+    fn calls(reads: u64, writes: u64) -> BTreeMap<RangeId, RequestCounts> {
+        BTreeMap::from([(RANGE, RequestCounts { reads, writes })])
     }
 
-    fn reported(history: &CallHistory, current: u64) -> Vec<(u32, u64, u64)> {
+    fn reported(history: &RequestHistory, current: u64) -> Vec<(u32, u64, u64)> {
         let minutes = history.report(current, |count| count).into_iter();
         let one = |minute: v1::CallMinute| {
             let range = minute.ranges[0];
@@ -101,7 +102,7 @@ mod tests {
 
     #[test]
     fn a_minute_is_reported_when_it_is_over_and_for_an_hour() {
-        let mut history = CallHistory::default();
+        let mut history = RequestHistory::default();
         history.add(100, &calls(1, 2));
         history.add(100, &calls(3, 4));
         assert_eq!(reported(&history, 100), []);
@@ -113,7 +114,7 @@ mod tests {
 
     #[test]
     fn old_minutes_take_no_memory() {
-        let mut history = CallHistory::default();
+        let mut history = RequestHistory::default();
         for minute in 0..1_000 {
             history.add(minute, &calls(1, 0));
         }
