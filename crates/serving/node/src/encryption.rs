@@ -185,7 +185,7 @@ impl Encryption {
     }
 
     /// Reloads changed files, and warns daily of certificates that expire soon, until `stop`.
-    pub(crate) async fn follow(self, pool: Pool, clock: Arc<dyn Clock>, stop: Stop) {
+    pub(crate) async fn reload_periodically(self, pool: Pool, clock: Arc<dyn Clock>, stop: Stop) {
         let mut warned_at: Vec<Option<Duration>> = vec![None; self.keyrings().len()];
         if warned_at.is_empty() {
             return;
@@ -299,7 +299,7 @@ mod tests {
         };
         pool.execute(hang).unwrap();
         let tasks = Tasks::new();
-        tasks.spawn(encryption.follow(pool, Arc::new(RealClock), tasks.stop_signal()));
+        tasks.spawn(encryption.reload_periodically(pool, Arc::new(RealClock), tasks.stop_signal()));
         holdfast_runtime::yield_now().await;
         assert_eq!(tasks.stop(Duration::from_secs(10)).await, Ok(()));
         drop(disk);

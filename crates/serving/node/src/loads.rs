@@ -24,12 +24,12 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 const READINGS: usize = 13;
 
 /// For each range that got requests: their number in the sample, and the thousandths of them that
-/// the smaller half would get in a split (called `parted` below).
-type Requests = BTreeMap<RangeId, (u64, Option<u32>)>;
+/// the smaller half would get in a split.
+type RequestCounts = BTreeMap<RangeId, (u64, Option<u32>)>;
 
 /// Returns the requests of the last minute to the given ranges. A range's *span* is the interval of
 /// key hashes that it owns.
-type RequestSample = dyn Fn(&BTreeMap<RangeId, Span>) -> Requests + Send + Sync;
+type RequestSample = dyn Fn(&BTreeMap<RangeId, Span>) -> RequestCounts + Send + Sync;
 
 /// Returns the requests per second of each range in the last minute.
 type RateSample = dyn Fn() -> BTreeMap<RangeId, u32> + Send + Sync;
@@ -39,14 +39,14 @@ pub(crate) struct NodeLoads {
     /// The local replicas.
     registry: Registry,
     /// Oldest first. The lock is held only briefly.
-    readings: Mutex<VecDeque<Reading>>,
+    readings: Mutex<VecDeque<BusyTimes>>,
     /// Set once, by [`NodeLoads::attach`], like `rates`.
     requests: OnceLock<Box<RequestSample>>,
     rates: OnceLock<Box<RateSample>>,
 }
 
 /// The time for which each reactor had been busy at one moment.
-struct Reading {
+struct BusyTimes {
     at: Duration,
     busy: Vec<Duration>,
 }
@@ -65,7 +65,7 @@ impl NodeLoads {
     /// later.
     pub(crate) fn attach(
         &self,
-        requests: impl Fn(&BTreeMap<RangeId, Span>) -> Requests + Send + Sync + 'static,
+        requests: impl Fn(&BTreeMap<RangeId, Span>) -> RequestCounts + Send + Sync + 'static,
         rates: impl Fn() -> BTreeMap<RangeId, u32> + Send + Sync + 'static,
     ) {
         self.rates.get_or_init(|| Box::new(rates));
@@ -86,7 +86,7 @@ impl NodeLoads {
             if readings.len() == READINGS {
                 readings.pop_front();
             }
-            readings.push_back(Reading { at: clock.monotonic(), busy });
+            readings.push_back(BusyTimes { at: clock.monotonic(), busy });
         }
     }
 }
@@ -113,7 +113,7 @@ impl Loads for NodeLoads {
 }
 
 /// Returns the busy share of each reactor; `None` unless the readings span a minute.
-fn busy_milli(readings: &VecDeque<Reading>) -> Option<Vec<u32>> {
+fn busy_milli(readings: &VecDeque<BusyTimes>) -> Option<Vec<u32>> {
     let (first, last) = (readings.front()?, readings.get(READINGS - 1)?);
     let passed = last.at.saturating_sub(first.at).as_micros();
     let share = |(before, after): (&Duration, &Duration)| {
@@ -123,17 +123,17 @@ fn busy_milli(readings: &VecDeque<Reading>) -> Option<Vec<u32>> {
 }
 
 /// Returns the load of each range, given the busy share of each reactor.
-fn range_loads(busy: &[u32], requests: &Requests) -> BTreeMap<RangeId, RangeLoad> {
+fn range_loads(busy: &[u32], requests: &RequestCounts) -> BTreeMap<RangeId, RangeLoad> {
     let mut totals = vec![0; busy.len()];
     for (range, (count, _)) in requests {
         totals[reactor_of(*range, busy.len())] += u128::from(*count);
     }
-    let load = |(range, (count, parted)): (&RangeId, &(u64, Option<u32>))| {
+    let load = |(range, (count, smaller_half_milli)): (&RangeId, &(u64, Option<u32>))| {
         let reactor = reactor_of(*range, busy.len());
         let load = RangeLoad {
             reactor_busy_milli: busy[reactor],
             reactor_share_milli: milli(u128::from(*count), totals[reactor]),
-            parted_requests_milli: *parted,
+            parted_requests_milli: *smaller_half_milli,
         };
         (*range, load)
     };
@@ -153,7 +153,7 @@ mod tests {
     fn busy_shares_are_known_only_after_a_whole_minute() {
         let reading = |number: usize| {
             let at = SAMPLE_INTERVAL * u32::try_from(number).unwrap();
-            Reading { at, busy: vec![at * 9 / 10, Duration::from_secs(500) + at / 4] }
+            BusyTimes { at, busy: vec![at * 9 / 10, Duration::from_secs(500) + at / 4] }
         };
         assert_eq!(busy_milli(&(1..READINGS).map(reading).collect()), None);
         assert_eq!(busy_milli(&(0..READINGS).map(reading).collect()), Some(vec![900, 250]));

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 /// The last `COUNT` samples.
 #[derive(Debug, Default)]
-pub(crate) struct Recent<const COUNT: usize>(VecDeque<Duration>);
+pub(crate) struct RecentLatencies<const COUNT: usize>(VecDeque<Duration>);
 
-impl<const COUNT: usize> Recent<COUNT> {
+impl<const COUNT: usize> RecentLatencies<COUNT> {
     pub(crate) fn push(&mut self, sample: Duration) {
         if self.0.len() == COUNT {
             self.0.pop_front();
@@ -24,7 +24,7 @@ impl<const COUNT: usize> Recent<COUNT> {
     }
 
     /// Returns the longest sample after the `outliers` longest ones; `None` if there are no more.
-    pub(crate) fn max_without(&self, outliers: usize) -> Option<Duration> {
+    pub(crate) fn max_without_outliers(&self, outliers: usize) -> Option<Duration> {
         let mut samples = Vec::from(self.0.clone());
         samples.sort_unstable();
         samples.into_iter().rev().nth(outliers)
@@ -37,10 +37,10 @@ mod tests {
 
     #[test]
     fn outliers_count_only_while_there_are_too_many() {
-        let mut recent = Recent::<5>::default();
+        let mut recent = RecentLatencies::<5>::default();
         let mut after = |ms| {
             recent.push(Duration::from_millis(ms));
-            recent.max_without(2).map(|time| time.as_millis())
+            recent.max_without_outliers(2).map(|time| time.as_millis())
         };
         let expected = [None, None, Some(1), Some(1), Some(700), Some(700), Some(2), Some(2)];
         assert_eq!([1, 900, 800, 1, 700, 2, 2, 2].map(&mut after), expected);

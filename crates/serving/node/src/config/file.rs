@@ -6,23 +6,27 @@ use toml::de::DeTable;
 use toml::{Table, Value};
 
 use super::ConfigError;
-use super::keys::Keys;
-use super::value::{Written, is_secret};
+use super::keys::KnownKeys;
+use super::value::{RawValue, is_secret};
 
 /// A key that the file sets.
-pub(super) struct Entry {
+pub(super) struct FileEntry {
     /// The file name and line number, for error messages.
     pub(super) origin: String,
     /// The key as `section.key`. It may be unknown.
     pub(super) key: String,
-    pub(super) written: Written,
+    pub(super) written: RawValue,
 }
 
 /// Returns the entries of the file `name`, whose content is `text`.
 ///
 /// # Errors
 /// The text is not TOML, or has something other than the sections of `keys` at its top level.
-pub(super) fn entries(name: &str, text: &str, keys: &Keys) -> Result<Vec<Entry>, ConfigError> {
+pub(super) fn entries(
+    name: &str,
+    text: &str,
+    keys: &KnownKeys,
+) -> Result<Vec<FileEntry>, ConfigError> {
     let to_error = |error: toml::de::Error| syntax(name, text, &error, keys);
     let values: Table = text.parse().map_err(to_error)?;
     let spans = DeTable::parse(text).map_err(to_error)?;
@@ -37,12 +41,12 @@ pub(super) fn entries(name: &str, text: &str, keys: &Keys) -> Result<Vec<Entry>,
             let key: &str = key.get_ref();
             let written = match values.get(section).and_then(|values| values.get(key)) {
                 Some(value @ (Value::String(_) | Value::Array(_) | Value::Table(_))) => {
-                    Written::Toml(value.clone())
+                    RawValue::Toml(value.clone())
                 }
                 // As a number, the zone `1.10` would become `1.1`.
-                _ => Written::Text(text.get(spanned.span()).unwrap_or_default().to_owned()),
+                _ => RawValue::Text(text.get(spanned.span()).unwrap_or_default().to_owned()),
             };
-            entries.push(Entry { origin, key: format!("{section}.{key}"), written });
+            entries.push(FileEntry { origin, key: format!("{section}.{key}"), written });
         }
     }
     Ok(entries)
@@ -59,7 +63,7 @@ fn origin(name: &str, text: &str, offset: usize) -> String {
 
 /// Describes a syntax error. Its line is repeated only if it is a section header or sets a known
 /// key, because the wrong file may have been given, with a token or a private key in it.
-fn syntax(name: &str, text: &str, error: &toml::de::Error, keys: &Keys) -> ConfigError {
+fn syntax(name: &str, text: &str, error: &toml::de::Error, keys: &KnownKeys) -> ConfigError {
     let message = error.message().trim_end();
     let Some(offset) = error.span().map(|span| span.start) else {
         return ConfigError::Syntax { origin: name.to_owned(), problem: message.to_owned() };

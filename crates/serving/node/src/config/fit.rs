@@ -20,14 +20,14 @@ const TABLE_FILES_MIN: usize = 64;
 
 /// The resource limits of the process. A limit that is `None` changes no setting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Machine {
+pub struct MachineResources {
     /// Memory of the machine or the container, bytes.
     pub memory_bytes: Option<u64>,
     /// Maximum number of open file descriptors.
     pub files: Option<u64>,
 }
 
-impl Machine {
+impl MachineResources {
     /// Fits `config` to the machine. Memory sizes in `given` were set by the user, and are kept.
     ///
     /// Clients get half of the file descriptors and open tables a quarter, even if more was

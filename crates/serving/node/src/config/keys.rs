@@ -10,9 +10,9 @@ use super::{Config, ConfigError};
 const SUGGESTION_EDITS_MAX: usize = 4;
 
 /// The default value of every key, by its dotted name (`section.key`).
-pub(super) struct Keys(BTreeMap<String, Value>);
+pub(super) struct KnownKeys(BTreeMap<String, Value>);
 
-impl Keys {
+impl KnownKeys {
     /// Returns the keys of this crate, and those in `others`: the sections that other crates own,
     /// with their defaults.
     pub(super) fn new(others: &Table) -> Self {

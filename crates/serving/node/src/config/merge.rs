@@ -8,10 +8,10 @@ use holdfast_model::setting::unquoted;
 use serde::Deserialize;
 use toml::{Table, Value};
 
-use super::file::{self, Entry};
-use super::keys::Keys;
-use super::value::{Kind, Written};
-use super::{Config, ConfigError, Machine};
+use super::file::{self, FileEntry};
+use super::keys::KnownKeys;
+use super::value::{RawValue, ValueKind};
+use super::{Config, ConfigError, MachineResources};
 
 /// Prefix of environment variables that are configuration; the section follows, then `__`.
 const ENVIRONMENT_PREFIX: &str = "HOLDFAST_";
@@ -32,14 +32,14 @@ pub struct Sources {
     /// check them.
     pub others: Table,
     /// The resources to which default sizes are scaled.
-    pub machine: Machine,
+    pub machine: MachineResources,
 }
 
 impl Sources {
     /// Returns the error for a `problem` that another crate has found with the value of the dotted
     /// `key`. It includes the source of the value and the value as it was written.
     pub fn refuse(&self, key: &str, problem: &str) -> ConfigError {
-        match Merged::of(self) {
+        match MergedSettings::of(self) {
             Ok(merged) => merged.locate(ConfigError::invalid(key, problem)),
             Err(error) => error,
         }
@@ -47,19 +47,19 @@ impl Sources {
 
     /// Returns a sentence for each setting that is valid, but probably not what was meant.
     pub fn warnings(&self) -> Vec<String> {
-        let keys = Keys::new(&self.others);
+        let keys = KnownKeys::new(&self.others);
         let ignored = self.environment.iter().filter_map(|(name, _)| {
             let meant = keys.names().map(variable).find(|v| v.replace("__", "_") == *name)?;
             Some(format!("{name} is ignored; write {meant}, with two underscores"))
         });
-        let merged = Merged::of(self).unwrap_or_default();
+        let merged = MergedSettings::of(self).unwrap_or_default();
         let quoted = merged.0.iter().filter_map(|(key, setting)| {
-            let Written::Text(text) = &setting.written else { return None };
+            let RawValue::Text(text) = &setting.written else { return None };
             let text = text.trim();
             let is_quoted = text.starts_with('\'') && text.ends_with('\'');
             // A `Literal` setting keeps its single quotes, since the location of data depends on
             // it.
-            (setting.kind == Kind::Literal && is_quoted).then(|| {
+            (setting.kind == ValueKind::Literal && is_quoted).then(|| {
                 format!(
                     "{}: the single quotes are part of `{key}`, which is {text:?}",
                     setting.origin
@@ -75,8 +75,8 @@ impl Sources {
 struct Setting {
     /// The variable, the flag, or the file with the line.
     origin: String,
-    kind: Kind,
-    written: Written,
+    kind: ValueKind,
+    written: RawValue,
 }
 
 impl Setting {
@@ -89,18 +89,18 @@ impl Setting {
 /// The last value of each key that is given, by dotted key. Values that are overridden are never
 /// converted, so they need not be valid.
 #[derive(Debug, Default)]
-pub(super) struct Merged(BTreeMap<String, Setting>);
+pub(super) struct MergedSettings(BTreeMap<String, Setting>);
 
-impl Merged {
+impl MergedSettings {
     /// Merges `sources`.
     ///
     /// # Errors
     /// A key is unknown, or a source is malformed.
     pub(super) fn of(sources: &Sources) -> Result<Self, ConfigError> {
-        let keys = Keys::new(&sources.others);
+        let keys = KnownKeys::new(&sources.others);
         let mut merged = Self::default();
         if let Some((name, text)) = &sources.file {
-            for Entry { origin, key, written } in file::entries(name, text, &keys)? {
+            for FileEntry { origin, key, written } in file::entries(name, text, &keys)? {
                 merged.put(&keys, &origin, key, written)?;
             }
         }
@@ -113,7 +113,7 @@ impl Merged {
                 Err(_) => is_service_variable(name, text),
             };
             if !is_ignored {
-                merged.put(&keys, name, key, Written::Text(text.clone()))?;
+                merged.put(&keys, name, key, RawValue::Text(text.clone()))?;
             }
         }
         let flags = sources.flags.iter().map(|(flag, set)| (*flag, set));
@@ -121,23 +121,23 @@ impl Merged {
             let (key, text) = unquoted_pair(set).ok_or_else(|| ConfigError::Syntax {
                 origin: format!(
                     "{flag} {}",
-                    Written::Text(set.clone()).shown().unwrap_or_default()
+                    RawValue::Text(set.clone()).shown().unwrap_or_default()
                 ),
                 problem: "expected section.key=value, such as node.zone=rack-1".to_owned(),
             })?;
-            merged.put(&keys, flag, key.trim().to_owned(), Written::Text(text.to_owned()))?;
+            merged.put(&keys, flag, key.trim().to_owned(), RawValue::Text(text.to_owned()))?;
         }
         Ok(merged)
     }
 
     fn put(
         &mut self,
-        keys: &Keys,
+        keys: &KnownKeys,
         origin: &str,
         key: String,
-        written: Written,
+        written: RawValue,
     ) -> Result<(), ConfigError> {
-        let kind = Kind::of(&key, keys.default_of(origin, &key)?);
+        let kind = ValueKind::of(&key, keys.default_of(origin, &key)?);
         self.0.insert(key, Setting { origin: origin.to_owned(), kind, written });
         Ok(())
     }
@@ -169,7 +169,7 @@ impl Merged {
     pub(super) fn check_schemes(&self, config: &Config) -> Result<(), ConfigError> {
         for (key, setting) in &self.0 {
             let text = setting.written.shown().unwrap_or_default().to_ascii_lowercase();
-            let is_peer_port = key.ends_with(".peer") || setting.kind == Kind::Seeds;
+            let is_peer_port = key.ends_with(".peer") || setting.kind == ValueKind::Seeds;
             if setting.kind.is_address()
                 && text.contains("https://")
                 && !config.has_tls(is_peer_port)

@@ -24,8 +24,8 @@ use holdfast_runtime::net;
 use serde::{Deserialize, Serialize};
 
 pub use encryption::{ClientCertificates, PeerTlsSection, TlsSection};
-pub use fit::Machine;
-use merge::Merged;
+pub use fit::MachineResources;
+use merge::MergedSettings;
 pub use merge::Sources;
 pub use sections::{
     AdmissionSection, AdvertiseSection, AuditSection, BackupSection, ClusterSection, DiskSection,
@@ -116,7 +116,7 @@ impl Config {
     /// # Errors
     /// [`ConfigError`]: names the key or its source; correct it, then start again.
     pub fn load(sources: &Sources) -> Result<Self, ConfigError> {
-        let merged = Merged::of(sources)?;
+        let merged = MergedSettings::of(sources)?;
         let (mut config, given) = merged.parse(&sources.others)?;
         sources.machine.fit(&mut config, &given);
         merged.check_schemes(&config)?;

@@ -13,14 +13,14 @@ const PEM_MARKS: [&str; 2] = ["-----BEGIN", "LS0tLS1CRUdJTi"];
 
 /// A value as the user wrote it, before conversion.
 #[derive(Clone, Debug)]
-pub(super) enum Written {
+pub(super) enum RawValue {
     /// The text of a variable or a flag, or of a number, Boolean or date in the file.
     Text(String),
     /// A string, array or table of the file.
     Toml(Value),
 }
 
-impl Written {
+impl RawValue {
     /// Returns the value for a message, or `None` if it may be a secret.
     pub(super) fn shown(&self) -> Option<String> {
         let shown = match self {
@@ -42,7 +42,7 @@ fn is_pem(text: &str) -> bool {
 
 /// The type of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum ValueKind {
     Boolean,
     Count,
     Fraction,
@@ -71,7 +71,7 @@ pub(super) enum Kind {
     Table,
 }
 
-impl Kind {
+impl ValueKind {
     /// Returns the type of the dotted `key`.
     pub(super) fn of(key: &str, default: &Value) -> Self {
         let has_unit = |unit: &str| key.split(['.', '_']).any(|word| word == unit);
@@ -140,22 +140,22 @@ impl Kind {
     ///
     /// # Errors
     /// The problem, with a valid form. It does not repeat the value.
-    pub(super) fn convert(self, written: &Written) -> Result<Value, String> {
+    pub(super) fn convert(self, written: &RawValue) -> Result<Value, String> {
         let is_address = self.is_address() || self == Self::HostNames;
         if is_address && written.shown().is_none() {
             return Err(format!("must be {}, without credentials", self.form()));
         }
         match (self, written) {
-            (Self::Text, Written::Text(text) | Written::Toml(Value::String(text)))
+            (Self::Text, RawValue::Text(text) | RawValue::Toml(Value::String(text)))
                 if is_pem(text) =>
             {
                 Err("must be the path of a PEM file, not its content".to_owned())
             }
-            (Self::Text | Self::Literal, Written::Toml(text @ Value::String(_))) => {
+            (Self::Text | Self::Literal, RawValue::Toml(text @ Value::String(_))) => {
                 Ok(text.clone())
             }
-            (_, Written::Text(text) | Written::Toml(Value::String(text))) => self.parse(text),
-            (_, Written::Toml(value)) => self.collection(value).ok_or_else(|| self.problem()),
+            (_, RawValue::Text(text) | RawValue::Toml(Value::String(text))) => self.parse(text),
+            (_, RawValue::Toml(value)) => self.collection(value).ok_or_else(|| self.problem()),
         }
     }
 

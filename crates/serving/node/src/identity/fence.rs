@@ -1,10 +1,11 @@
 //! The fence with which a node enforces disaster recoveries (`holdfast cluster recover`).
 //!
 //! A recovery declares some nodes lost and rebuilds their ranges (shards) from the surviving
-//! replicas. The fence *refuses* the lost nodes, so that they cannot return with their old data. It
-//! also *holds* the ranges that are being rebuilt: their Raft messages are dropped until the
-//! recovery finishes. A [`RecoveryRecord`] lists both. Its field `fence` is set only during a
-//! recovery. The module `sealed` reads and writes small files with a version and a checksum.
+//! replicas. The fence makes this node refuse the lost nodes, so that they cannot return with their
+//! old data. It also *isolates* the ranges that are being rebuilt: their Raft messages are dropped
+//! until the recovery finishes. A [`RecoveryRecord`] lists both. Its field `fence` is set only
+//! during a recovery. The module `sealed` reads and writes small files with a version and a
+//! checksum.
 //!
 //! Owns: the file `RECOVERY`.
 //! Invariants:
@@ -28,9 +29,9 @@ pub struct Fence {
     /// Its lists are sorted.
     record: ArcSwap<RecoveryRecord>,
     /// Whether the record refuses any node. Usually it does not, and a check need not load it.
-    has_refused: AtomicBool,
+    has_lost_nodes: AtomicBool,
     /// Whether a recovery is in progress.
-    is_raised: AtomicBool,
+    is_recovering: AtomicBool,
 }
 
 impl Fence {
@@ -60,11 +61,11 @@ impl Fence {
     fn publish(&self, mut record: RecoveryRecord) {
         record.refused_node_ids.sort_unstable();
         record.fence.iter_mut().for_each(|fence| fence.held_range_ids.sort_unstable());
-        let has_refused = !record.refused_node_ids.is_empty();
-        let is_raised = record.fence.is_some();
+        let has_lost_nodes = !record.refused_node_ids.is_empty();
+        let is_recovering = record.fence.is_some();
         self.record.store(Arc::new(record));
-        self.has_refused.store(has_refused, Ordering::Release);
-        self.is_raised.store(is_raised, Ordering::Release);
+        self.has_lost_nodes.store(has_lost_nodes, Ordering::Release);
+        self.is_recovering.store(is_recovering, Ordering::Release);
     }
 
     /// Returns the record. Cost: a reference count.
@@ -73,14 +74,14 @@ impl Fence {
     }
 
     /// Whether `node` was declared lost. Cost: one atomic load, unless any node was.
-    pub fn refuses(&self, node: NodeId) -> bool {
-        self.has_refused.load(Ordering::Acquire)
+    pub fn is_declared_lost(&self, node: NodeId) -> bool {
+        self.has_lost_nodes.load(Ordering::Acquire)
             && self.record.load().refused_node_ids.binary_search(&node.0).is_ok()
     }
 
     /// Whether Raft messages of `range` are dropped. Cost: one atomic load outside a recovery.
-    pub fn holds(&self, range: RangeId) -> bool {
-        self.is_raised.load(Ordering::Acquire)
+    pub fn isolates(&self, range: RangeId) -> bool {
+        self.is_recovering.load(Ordering::Acquire)
             && self
                 .record
                 .load()
@@ -91,7 +92,7 @@ impl Fence {
 
     /// Returns the message for `node`, if it was declared lost.
     pub fn refusal(&self, node: NodeId) -> Option<String> {
-        self.refuses(node).then(|| {
+        self.is_declared_lost(node).then(|| {
             format!(
                 "node {} was declared lost by `holdfast cluster recover` and removed from the \
                  cluster; disable its service, or start it with an empty data directory to join as \
@@ -134,16 +135,16 @@ mod tests {
         let (disk, dir) = (SimDisk::new(), Path::new("/n"));
         create_durably(&disk, dir).unwrap();
         let fence = Fence::open(&disk, dir).unwrap();
-        assert!(!fence.refuses(NodeId(2)) && !fence.holds(RangeId(0)));
+        assert!(!fence.is_declared_lost(NodeId(2)) && !fence.isolates(RangeId(0)));
         fence.store(&disk, dir, record()).unwrap();
         for fence in [&fence, &Fence::open(&disk, dir).unwrap()] {
-            assert_eq!([1, 2, 3].map(|id| fence.refuses(NodeId(id))), [false, true, true]);
-            assert_eq!([0, 1, 4].map(|id| fence.holds(RangeId(id))), [true, false, true]);
+            assert_eq!([1, 2, 3].map(|id| fence.is_declared_lost(NodeId(id))), [false, true, true]);
+            assert_eq!([0, 1, 4].map(|id| fence.isolates(RangeId(id))), [true, false, true]);
         }
         fence.store(&disk, dir, RecoveryRecord { fence: None, ..record() }).unwrap();
         for fence in [&fence, &Fence::open(&disk, dir).unwrap()] {
             assert!(fence.refusal(NodeId(2)).unwrap().contains("empty data directory"));
-            assert!(!fence.holds(RangeId(0)));
+            assert!(!fence.isolates(RangeId(0)));
         }
     }
 }

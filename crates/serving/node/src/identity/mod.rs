@@ -7,10 +7,9 @@
 //!   id*.
 //! * The *journal end*, the position up to which the node's write-ahead log is durable.
 //!
-//! For example, a peer has met start 7 of node 2, and has seen its journal end reach 900. Node 2 is
-//! restored from a volume snapshot, and reports that start 8 began at 850. The peer refuses it. To
-//! *meet* a node is to check and store its [`Introduction`]. Nodes also pass their records on, so a
-//! node can have *heard* of a start that it has not met.
+//! For example, a peer has seen start 7 of node 2, and has seen its journal end reach 900. Node 2
+//! is restored from a volume snapshot, and reports that start 8 began at 850. The peer refuses it.
+//! Nodes also pass their records on in handshakes, so a node can know of a start second-hand.
 //!
 //! Owns: the store id, starts, cluster id and node id of the data directory; the same of every
 //! known peer, with its journal end; the rule by which a wiped or rolled-back peer is refused.
@@ -18,14 +17,15 @@
 //! Invariants:
 //! * The boot counter and the list of starts are on disk before anything is sent to a peer.
 //! * Everything a peer can later be refused for is on disk before the peer is accepted. Later
-//!   positions of its journal are kept in memory at once, and on disk by [`Identity::keep_heard`].
-//! * The record of a node only advances: by meeting the node, or by hearing of it.
+//!   positions of its journal are kept in memory at once, and on disk by
+//!   [`Identity::persist_journal_ends`].
+//! * The record of a node only advances: by a handshake with the node, or by a peer's report.
 //!
 //! Source: the file format is in `sealed.rs`.
 
-mod copies;
+mod clones;
 mod fence;
-mod past;
+mod rollback;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -40,18 +40,18 @@ use holdfast_wire::system::v1::{Identity as Record, KnownNode, Start};
 
 use crate::sealed::{self, Kind, SealedError};
 
-pub(crate) use copies::UnverifiedStart;
+pub(crate) use clones::UnverifiedStart;
 pub use fence::Fence;
 
-/// Maximum number of second-hand node records that are accepted from one introduction.
-const HEARD_MAX: usize = 4_096;
-/// Number of latest starts that a node reports. A peer that has met none of them still compares
+/// Maximum number of second-hand node records that are accepted from one handshake.
+const PEER_RECORDS_MAX: usize = 4_096;
+/// Number of latest starts that a node reports. A peer that knows none of them still compares
 /// journal positions.
 const STARTS_MAX: usize = 32;
 
 /// The identity and history that a peer reports in a handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Introduction {
+pub struct ReportedIdentity {
     pub node: NodeId,
     pub store: StoreId,
     /// The number of its starts.
@@ -65,9 +65,9 @@ pub struct Introduction {
 
 /// The durable end of a peer's journal, which the peer reports with everything it sends.
 #[derive(Clone, Debug, Default)]
-pub struct JournalEnd(Arc<AtomicU64>);
+pub struct JournalEndTracker(Arc<AtomicU64>);
 
-impl JournalEnd {
+impl JournalEndTracker {
     /// Records a position; an older one, or 0 for none, changes nothing.
     pub fn note(&self, journal_end: u64) {
         if journal_end > self.0.load(Ordering::Relaxed) {
@@ -101,14 +101,14 @@ pub enum IdentityError {
         /// The highest counter seen.
         known: u64,
     },
-    /// The directory has no record of a start that other nodes have met.
+    /// The directory has no record of a start that other nodes have seen.
     #[error(
         "node {} has no record of its start number {start}, which other nodes have seen: its disk \
          was rolled back; the cluster continues without it; keep the data directory, and if a \
          newer one still exists, start the node with that one",
         .node.0
     )]
-    Forgot {
+    MissingStart {
         node: NodeId,
         /// The boot counter of that start.
         start: u64,
@@ -121,7 +121,7 @@ pub enum IdentityError {
          one",
         .node.0
     )]
-    Behind {
+    JournalBehind {
         node: NodeId,
         /// The reported journal end.
         given: u64,
@@ -167,7 +167,7 @@ pub enum IdentityError {
     StillConnected(NodeId),
     /// This directory belongs to a cluster already.
     #[error("this node belongs to cluster {0}")]
-    Taken(ClusterId),
+    AlreadyMember(ClusterId),
     /// The identity cannot be written.
     #[error("cannot save the node's identity: {0}")]
     Storage(String),
@@ -175,17 +175,18 @@ pub enum IdentityError {
 
 impl IdentityError {
     /// Returns the node that this error excludes from the cluster, if there is one.
-    pub fn refuses(&self) -> Option<NodeId> {
+    pub fn refused_node(&self) -> Option<NodeId> {
         match self {
             Self::Wiped(node)
             | Self::RolledBack { node, .. }
-            | Self::Forgot { node, .. }
+            | Self::MissingStart { node, .. }
             | Self::RanElsewhere { node, .. }
             | Self::Copied { node, .. }
-            | Self::Behind { node, .. } => Some(*node),
-            Self::Diverged { .. } | Self::StillConnected(_) | Self::Taken(_) | Self::Storage(_) => {
-                None
-            }
+            | Self::JournalBehind { node, .. } => Some(*node),
+            Self::Diverged { .. }
+            | Self::StillConnected(_)
+            | Self::AlreadyMember(_)
+            | Self::Storage(_) => None,
         }
     }
 }
@@ -201,7 +202,7 @@ pub struct Identity {
     saving: Mutex<()>,
     boot_id: u64,
     /// By node: the boot id of the connected start, and the durable end of its journal.
-    heard: Mutex<BTreeMap<NodeId, (u64, JournalEnd)>>,
+    journal_ends: Mutex<BTreeMap<NodeId, (u64, JournalEndTracker)>>,
     fence: Fence,
     /// The peer address of this start, once the cluster is known to have it too.
     confirmed_address: OnceLock<String>,
@@ -228,7 +229,7 @@ impl Identity {
         record.boot_counter += 1;
         sealed::store(&*disk, &dir, Kind::Identity, &record)?;
         let record = Mutex::new(record);
-        let heard = Mutex::default();
+        let journal_ends = Mutex::default();
         let saving = Mutex::default();
         let confirmed_address = OnceLock::new();
         Ok(Self {
@@ -237,13 +238,14 @@ impl Identity {
             record,
             saving,
             boot_id: entropy.u64(),
-            heard,
+            journal_ends,
             fence,
             confirmed_address,
         })
     }
 
-    /// Returns the nodes and ranges that recoveries have closed this node to.
+    /// Returns the nodes that disaster recoveries have declared lost, and the ranges that are
+    /// isolated.
     pub fn fence(&self) -> &Fence {
         &self.fence
     }
@@ -258,15 +260,15 @@ impl Identity {
     }
 
     /// Stores, durably, where the node's journal ended when this start opened it. Must be called
-    /// before the node is introduced to any other. `is_whole` is false if corruption has cost the
+    /// before the node is introduced to any other. `is_intact` is false if corruption has cost the
     /// journal its end. Positions from before this start then cannot be compared with later ones.
     ///
     /// # Errors
     /// [`IdentityError::Storage`]: the node must not start.
-    pub fn journal_opened(&self, journal_end: u64, is_whole: bool) -> Result<(), IdentityError> {
+    pub fn journal_opened(&self, journal_end: u64, is_intact: bool) -> Result<(), IdentityError> {
         self.change(|mut next| {
             let boot_counter = next.boot_counter;
-            let line = next.starts.last().filter(|_| is_whole).map_or(boot_counter, |s| s.line);
+            let line = next.starts.last().filter(|_| is_intact).map_or(boot_counter, |s| s.line);
             next.starts.push(Start { boot_counter, boot_id: self.boot_id, line, journal_end });
             let surplus = next.starts.len().saturating_sub(STARTS_MAX);
             next.starts.drain(..surplus);
@@ -280,7 +282,7 @@ impl Identity {
     }
 
     /// The store id of the directory.
-    pub fn store(&self) -> StoreId {
+    pub fn store_id(&self) -> StoreId {
         StoreId::from_bytes(&self.record.lock().store_id).unwrap_or_default()
     }
 
@@ -305,12 +307,12 @@ impl Identity {
     /// Makes the directory that of `node` in `cluster`, durably. Repeating this changes nothing.
     ///
     /// # Errors
-    /// [`IdentityError::Taken`] if it has another identity already.
+    /// [`IdentityError::AlreadyMember`] if it has another identity already.
     pub fn join(&self, cluster: ClusterId, node: NodeId) -> Result<(), IdentityError> {
         self.change(|mut next| {
             if let Some(known) = ClusterId::from_bytes(&next.cluster_id) {
                 let same = known == cluster && next.node_id == node.0;
-                return if same { Ok(None) } else { Err(IdentityError::Taken(known)) };
+                return if same { Ok(None) } else { Err(IdentityError::AlreadyMember(known)) };
             }
             next.cluster_id = cluster.to_bytes().to_vec().into();
             next.node_id = node.0;
@@ -318,54 +320,58 @@ impl Identity {
         })
     }
 
-    /// Checks a peer against what is known of it, and this node against what the peer has `heard`
-    /// of it. Stores the peer and what it has heard of others, durably. Blocks for a sync if that
-    /// changed anything.
+    /// Checks a peer against what is known of it, and this node against `peer_records`, the peer's
+    /// records of other nodes. Stores the peer and those records, durably. Blocks for a sync if
+    /// that changed anything.
     ///
     /// # Errors
-    /// [`IdentityError`]: exchange nothing with the peer. If [`IdentityError::refuses`] names this
-    /// node, it must not exchange anything with any node.
-    pub fn meet(&self, peer: &Introduction, heard: &[KnownNode]) -> Result<(), IdentityError> {
+    /// [`IdentityError`]: exchange nothing with the peer. If [`IdentityError::refused_node`] names
+    /// this node, it must not exchange anything with any node.
+    pub fn admit_peer(
+        &self,
+        peer: &ReportedIdentity,
+        peer_records: &[KnownNode],
+    ) -> Result<(), IdentityError> {
         self.change(|record| {
-            let known = self.met(&record, peer, heard)?;
+            let known = self.records_after_handshake(&record, peer, peer_records)?;
             Ok(known.map(|known| Record { known, ..record }))
         })
     }
 
-    /// Returns the records of other nodes after a peer was met; `None` if nothing has changed.
-    fn met(
+    /// Returns the records of other nodes after a handshake; `None` if nothing has changed.
+    fn records_after_handshake(
         &self,
         record: &Record,
-        peer: &Introduction,
-        heard: &[KnownNode],
+        peer: &ReportedIdentity,
+        peer_records: &[KnownNode],
     ) -> Result<Option<Vec<KnownNode>>, IdentityError> {
-        if let Some(objection) = self.objection(record, peer, heard)? {
-            return Err(objection);
+        if let Some(rollback_evidence) = self.rollback_evidence(record, peer, peer_records)? {
+            return Err(rollback_evidence);
         }
-        let others = heard.iter().take(HEARD_MAX);
+        let others = peer_records.iter().take(PEER_RECORDS_MAX);
         let others = others.filter(|k| ![0, record.node_id, peer.node.0].contains(&k.node_id));
-        let others: Vec<_> = others.filter(|other| !self.hears(other)).collect();
-        let remembered = self.remembered(record);
+        let others: Vec<_> = others.filter(|other| !self.note_if_connected(other)).collect();
+        let remembered = self.current_records(record);
         let mut known = remembered.clone();
         match known.iter_mut().find(|k| k.node_id == peer.node.0) {
-            Some(old) => *old = peer.remembered(Some(old)),
-            None => known.push(peer.remembered(None)),
+            Some(old) => *old = peer.to_known_node(Some(old)),
+            None => known.push(peer.to_known_node(None)),
         }
-        others.into_iter().for_each(|other| past::hear(&mut known, other));
+        others.into_iter().for_each(|other| rollback::merge_peer_record(&mut known, other));
         Ok((known != remembered).then_some(known))
     }
 
     /// Whether this node itself is connected to the start that `other` describes. The position in
-    /// `other` is then recorded with those heard directly, and needs no sync.
-    fn hears(&self, other: &KnownNode) -> bool {
-        let heard = self.heard.lock();
+    /// `other` is then recorded with those that arrive directly, and needs no sync.
+    fn note_if_connected(&self, other: &KnownNode) -> bool {
+        let heard = self.journal_ends.lock();
         let heard = heard.get(&NodeId(other.node_id)).filter(|(id, _)| *id == other.boot_id);
         heard.inspect(|(_, end)| end.note(other.journal_end)).is_some()
     }
 
-    /// Returns the records of other nodes, with the positions heard since these were written.
-    fn remembered(&self, record: &Record) -> Vec<KnownNode> {
-        let heard = self.heard.lock();
+    /// Returns the records of other nodes, with the journal ends reported since they were stored.
+    fn current_records(&self, record: &Record) -> Vec<KnownNode> {
+        let heard = self.journal_ends.lock();
         let mut known = record.known.clone();
         for node in &mut known {
             let heard = heard.get(&NodeId(node.node_id)).filter(|(id, _)| *id == node.boot_id);
@@ -376,36 +382,36 @@ impl Identity {
     }
 
     /// Returns the cell that tracks the journal end of `node` in the start with `boot_id`. If that
-    /// start has not been met, the cell is a dummy: its positions must not replace the record that
-    /// the start has yet to be checked against.
-    pub fn hear(&self, node: NodeId, boot_id: u64) -> JournalEnd {
-        let is_met = |known: &KnownNode| known.node_id == node.0 && known.boot_id == boot_id;
-        if !self.record.lock().known.iter().any(is_met) {
-            return JournalEnd::default();
+    /// start has not passed a handshake, the cell is a dummy: its positions must not replace the
+    /// record that the start has yet to be checked against.
+    pub fn track_journal_end(&self, node: NodeId, boot_id: u64) -> JournalEndTracker {
+        let is_on_record = |known: &KnownNode| known.node_id == node.0 && known.boot_id == boot_id;
+        if !self.record.lock().known.iter().any(is_on_record) {
+            return JournalEndTracker::default();
         }
-        let mut heard = self.heard.lock();
-        let entry = heard.entry(node).or_insert_with(|| (boot_id, JournalEnd::default()));
+        let mut heard = self.journal_ends.lock();
+        let entry = heard.entry(node).or_insert_with(|| (boot_id, JournalEndTracker::default()));
         if entry.0 != boot_id {
-            *entry = (boot_id, JournalEnd::default());
+            *entry = (boot_id, JournalEndTracker::default());
         }
         entry.1.clone()
     }
 
-    /// Stores, durably, what was heard of others since the last call. Blocks for a sync if anything
-    /// has changed since then.
+    /// Stores, durably, the journal ends that peers have reported since the last call. Blocks for a
+    /// sync if any has changed.
     ///
     /// # Errors
     /// [`IdentityError::Storage`]: try again.
-    pub fn keep_heard(&self) -> Result<(), IdentityError> {
+    pub fn persist_journal_ends(&self) -> Result<(), IdentityError> {
         self.change(|record| {
-            let known = self.remembered(&record);
+            let known = self.current_records(&record);
             Ok((known != record.known).then_some(Record { known, ..record }))
         })
     }
 
-    /// Returns the latest start of every node met or heard of, with the durable end of its journal.
-    pub fn known(&self) -> Vec<KnownNode> {
-        self.remembered(&self.record.lock())
+    /// Returns the latest start of every known node, with the durable end of its journal.
+    pub fn known_nodes(&self) -> Vec<KnownNode> {
+        self.current_records(&self.record.lock())
     }
 
     /// Returns why this directory must not be used, if it was refused.
@@ -423,8 +429,8 @@ impl Identity {
         self.change(|record| Ok(Some(Record { refusal: reason.to_owned(), ..record })))
     }
 
-    /// Whether exactly this start of `node` was met.
-    pub fn knows(&self, node: NodeId, store: &[u8], boot_id: u64) -> bool {
+    /// Whether exactly this start of `node` is on record.
+    pub fn has_start(&self, node: NodeId, store: &[u8], boot_id: u64) -> bool {
         let record = self.record.lock();
         let mut known = record.known.iter();
         known.any(|k| k.node_id == node.0 && k.store_id == store && k.boot_id == boot_id)
@@ -444,7 +450,7 @@ impl Identity {
         let _saving = self.saving.lock();
         let record = self.record.lock().clone();
         let Some(next) = change(record.clone())? else { return Ok(()) };
-        assert_continues(&record, &next);
+        assert_valid_change(&record, &next);
         sealed::store(&*self.disk, &self.dir, Kind::Identity, &next)
             .map_err(|e| IdentityError::Storage(e.to_string()))?;
         *self.record.lock() = next;
@@ -453,7 +459,7 @@ impl Identity {
 }
 
 /// Asserts that a change keeps what peers recognize this node by, and what it recognizes them by.
-fn assert_continues(record: &Record, next: &Record) {
+fn assert_valid_change(record: &Record, next: &Record) {
     assert_eq!(next.store_id, record.store_id, "a directory keeps its store id");
     assert_eq!(next.boot_counter, record.boot_counter, "only a start raises the boot counter");
     let membership = |of: &Record| ClusterId::from_bytes(&of.cluster_id).zip(Some(of.node_id));
@@ -479,8 +485,8 @@ mod tests {
         Identity::open(disk, &SimEntropy::new(seed), "/n".into()).unwrap()
     }
 
-    fn peer(store: u128, boot_counter: u64) -> Introduction {
-        Introduction {
+    fn peer(store: u128, boot_counter: u64) -> ReportedIdentity {
+        ReportedIdentity {
             node: NodeId(2),
             store: StoreId(store),
             boot_counter,
@@ -495,7 +501,7 @@ mod tests {
         let disk = Arc::new(SimDisk::new());
         let first = open(&disk, 1);
         let second = open(&disk, 2);
-        assert_eq!(first.store(), second.store());
+        assert_eq!(first.store_id(), second.store_id());
         assert_eq!((first.boot_counter(), second.boot_counter()), (1, 2));
     }
 
@@ -519,27 +525,33 @@ mod tests {
         assert_eq!(identity.membership(), None);
         identity.join(ClusterId(5), NodeId(1)).unwrap();
         identity.join(ClusterId(5), NodeId(1)).unwrap();
-        assert_eq!(identity.join(ClusterId(6), NodeId(1)), Err(IdentityError::Taken(ClusterId(5))));
-        assert_eq!(identity.join(ClusterId(5), NodeId(2)), Err(IdentityError::Taken(ClusterId(5))));
+        assert_eq!(
+            identity.join(ClusterId(6), NodeId(1)),
+            Err(IdentityError::AlreadyMember(ClusterId(5)))
+        );
+        assert_eq!(
+            identity.join(ClusterId(5), NodeId(2)),
+            Err(IdentityError::AlreadyMember(ClusterId(5)))
+        );
         assert_eq!(open(&disk, 2).membership(), Some((ClusterId(5), NodeId(1))));
     }
 
     #[test]
     fn a_wiped_or_rolled_back_peer_is_refused_also_after_a_restart() {
         let disk = Arc::new(SimDisk::new());
-        open(&disk, 1).meet(&peer(8, 4), &[]).unwrap();
+        open(&disk, 1).admit_peer(&peer(8, 4), &[]).unwrap();
         let identity = open(&disk, 2);
-        assert_eq!(identity.meet(&peer(9, 5), &[]), Err(IdentityError::Wiped(NodeId(2))));
+        assert_eq!(identity.admit_peer(&peer(9, 5), &[]), Err(IdentityError::Wiped(NodeId(2))));
         let refusal = IdentityError::RolledBack { node: NodeId(2), given: 3, known: 4 };
-        assert_eq!(identity.meet(&peer(8, 3), &[]), Err(refusal));
-        identity.meet(&peer(8, 4), &[]).unwrap();
+        assert_eq!(identity.admit_peer(&peer(8, 3), &[]), Err(refusal));
+        identity.admit_peer(&peer(8, 4), &[]).unwrap();
         // Its fourth start for the second time: the disk is from before the first one.
-        let again = Introduction { boot_id: 7, ..peer(8, 4) };
+        let again = ReportedIdentity { boot_id: 7, ..peer(8, 4) };
         let refusal = IdentityError::RolledBack { node: NodeId(2), given: 4, known: 4 };
-        assert_eq!(identity.meet(&again, &[]), Err(refusal));
-        assert!(!identity.knows(NodeId(2), &StoreId(8).to_bytes(), 7));
-        identity.meet(&peer(8, 6), &[]).unwrap();
-        assert!(identity.meet(&peer(8, 5), &[]).is_err());
+        assert_eq!(identity.admit_peer(&again, &[]), Err(refusal));
+        assert!(!identity.has_start(NodeId(2), &StoreId(8).to_bytes(), 7));
+        identity.admit_peer(&peer(8, 6), &[]).unwrap();
+        assert!(identity.admit_peer(&peer(8, 5), &[]).is_err());
     }
 
     fn heard(node: u64, store: u128, boot_counter: u64, boot_id: u64) -> KnownNode {
@@ -552,14 +564,14 @@ mod tests {
         let disk = Arc::new(SimDisk::new());
         let identity = open(&disk, 1);
         identity.join(ClusterId(5), NodeId(1)).unwrap();
-        let third = Introduction { node: NodeId(3), ..peer(30, 1) };
-        identity.meet(&third, &[heard(2, 8, 6, 106)]).unwrap();
-        identity.meet(&third, &[heard(2, 8, 2, 102), heard(2, 9, 9, 109)]).unwrap();
+        let third = ReportedIdentity { node: NodeId(3), ..peer(30, 1) };
+        identity.admit_peer(&third, &[heard(2, 8, 6, 106)]).unwrap();
+        identity.admit_peer(&third, &[heard(2, 8, 2, 102), heard(2, 9, 9, 109)]).unwrap();
         let identity = open(&disk, 2);
         let refusal = IdentityError::RolledBack { node: NodeId(2), given: 5, known: 6 };
-        assert_eq!(identity.meet(&peer(8, 5), &[]), Err(refusal));
-        identity.meet(&peer(8, 6), &[]).unwrap();
-        assert_eq!(identity.meet(&peer(9, 7), &[]), Err(IdentityError::Wiped(NodeId(2))));
+        assert_eq!(identity.admit_peer(&peer(8, 5), &[]), Err(refusal));
+        identity.admit_peer(&peer(8, 6), &[]).unwrap();
+        assert_eq!(identity.admit_peer(&peer(9, 7), &[]), Err(IdentityError::Wiped(NodeId(2))));
     }
 
     #[test]
@@ -567,14 +579,14 @@ mod tests {
         let disk = Arc::new(SimDisk::new());
         let identity = open(&disk, 1);
         identity.join(ClusterId(5), NodeId(1)).unwrap();
-        let store = identity.store().0;
+        let store = identity.store_id().0;
         let own = heard(1, store, identity.boot_counter(), identity.boot_id());
-        identity.meet(&peer(8, 1), std::slice::from_ref(&own)).unwrap();
-        identity.meet(&peer(8, 1), &[heard(1, store, 0, 7)]).unwrap();
+        identity.admit_peer(&peer(8, 1), std::slice::from_ref(&own)).unwrap();
+        identity.admit_peer(&peer(8, 1), &[heard(1, store, 0, 7)]).unwrap();
         for (counter, boot_id) in [(1, 7), (2, 7)] {
-            let error = identity.meet(&peer(8, 1), &[heard(1, store, counter, boot_id)]);
+            let error = identity.admit_peer(&peer(8, 1), &[heard(1, store, counter, boot_id)]);
             let error = error.unwrap_err();
-            assert_eq!(error.refuses(), Some(NodeId(1)), "{error}");
+            assert_eq!(error.refused_node(), Some(NodeId(1)), "{error}");
         }
         assert_eq!(identity.refusal(), None);
         identity.refuse("n2 refuses this node").unwrap();
@@ -582,72 +594,72 @@ mod tests {
     }
 
     /// Node 2 after several starts; `ends` has the boot counter and journal end of each.
-    fn with_starts(ends: &[(u64, u64)]) -> Introduction {
+    fn with_starts(ends: &[(u64, u64)]) -> ReportedIdentity {
         let starts = ends.iter().map(|&(boot_counter, journal_end)| {
             let boot_id = 100 + boot_counter;
             Start { boot_counter, boot_id, line: 1, journal_end }
         });
         let starts: Vec<_> = starts.collect();
-        Introduction { starts, ..peer(8, ends.last().unwrap().0) }
+        ReportedIdentity { starts, ..peer(8, ends.last().unwrap().0) }
     }
 
     #[test]
     fn a_journal_that_ends_before_what_was_heard_of_it_is_refused_also_after_a_restart() {
         let disk = Arc::new(SimDisk::new());
         let identity = open(&disk, 1);
-        identity.meet(&with_starts(&[(4, 50)]), &[]).unwrap();
-        identity.hear(NodeId(2), 104).note(70);
-        identity.hear(NodeId(2), 105).note(1);
-        let behind = Err(IdentityError::Behind { node: NodeId(2), given: 69, known: 70 });
-        assert_eq!(identity.meet(&with_starts(&[(4, 50), (5, 69)]), &[]), behind);
-        identity.keep_heard().unwrap();
+        identity.admit_peer(&with_starts(&[(4, 50)]), &[]).unwrap();
+        identity.track_journal_end(NodeId(2), 104).note(70);
+        identity.track_journal_end(NodeId(2), 105).note(1);
+        let behind = Err(IdentityError::JournalBehind { node: NodeId(2), given: 69, known: 70 });
+        assert_eq!(identity.admit_peer(&with_starts(&[(4, 50), (5, 69)]), &[]), behind);
+        identity.persist_journal_ends().unwrap();
         let identity = open(&disk, 2);
-        assert_eq!(identity.meet(&with_starts(&[(4, 50), (5, 69)]), &[]), behind);
+        assert_eq!(identity.admit_peer(&with_starts(&[(4, 50), (5, 69)]), &[]), behind);
         // Another start with a longer journal does not help.
-        assert_eq!(identity.meet(&with_starts(&[(4, 50), (5, 69), (6, 90)]), &[]), behind);
-        identity.meet(&with_starts(&[(4, 50), (5, 70), (6, 90)]), &[]).unwrap();
+        assert_eq!(identity.admit_peer(&with_starts(&[(4, 50), (5, 69), (6, 90)]), &[]), behind);
+        identity.admit_peer(&with_starts(&[(4, 50), (5, 70), (6, 90)]), &[]).unwrap();
     }
 
     #[test]
     fn a_start_that_was_met_and_is_not_remembered_is_refused() {
         let identity = open(&Arc::new(SimDisk::new()), 1);
-        identity.meet(&with_starts(&[(4, 50)]), &[]).unwrap();
-        let forgot = Err(IdentityError::Forgot { node: NodeId(2), start: 4 });
-        assert_eq!(identity.meet(&with_starts(&[(3, 50), (5, 70)]), &[]), forgot);
+        identity.admit_peer(&with_starts(&[(4, 50)]), &[]).unwrap();
+        let forgot = Err(IdentityError::MissingStart { node: NodeId(2), start: 4 });
+        assert_eq!(identity.admit_peer(&with_starts(&[(3, 50), (5, 70)]), &[]), forgot);
         let mut twin = with_starts(&[(4, 50), (5, 70)]);
         twin.starts[0].boot_id = 7;
-        assert_eq!(identity.meet(&twin, &[]), forgot);
+        assert_eq!(identity.admit_peer(&twin, &[]), forgot);
     }
 
     #[test]
     fn a_node_that_tells_no_positions_or_has_begun_a_new_line_is_welcome() {
         let identity = open(&Arc::new(SimDisk::new()), 1);
-        identity.meet(&with_starts(&[(4, 50)]), &[]).unwrap();
-        identity.hear(NodeId(2), 104).note(70);
+        identity.admit_peer(&with_starts(&[(4, 50)]), &[]).unwrap();
+        identity.track_journal_end(NodeId(2), 104).note(70);
         let mut damaged = with_starts(&[(4, 50), (5, 60)]);
         damaged.starts[1].line = 5;
-        identity.meet(&damaged, &[]).unwrap();
+        identity.admit_peer(&damaged, &[]).unwrap();
         // A release that reports no starts, and the next one after it.
-        identity.meet(&peer(8, 6), &[]).unwrap();
+        identity.admit_peer(&peer(8, 6), &[]).unwrap();
         let mut again = with_starts(&[(7, 10)]);
         again.starts[0].line = 7;
-        identity.meet(&again, &[]).unwrap();
+        identity.admit_peer(&again, &[]).unwrap();
     }
 
     #[test]
     fn of_two_starts_that_contradict_each_other_the_earlier_one_is_remembered() {
-        let third = Introduction { node: NodeId(3), ..peer(30, 1) };
+        let third = ReportedIdentity { node: NodeId(3), ..peer(30, 1) };
         let earlier = KnownNode { line: 1, journal_end: 70, ..heard(2, 8, 4, 104) };
         let restored = with_starts(&[(3, 20), (5, 60)]);
         // It was met before the news came.
         let identity = open(&Arc::new(SimDisk::new()), 1);
-        identity.meet(&restored, &[]).unwrap();
-        identity.meet(&third, std::slice::from_ref(&earlier)).unwrap();
-        assert!(identity.meet(&restored, &[]).is_err());
+        identity.admit_peer(&restored, &[]).unwrap();
+        identity.admit_peer(&third, std::slice::from_ref(&earlier)).unwrap();
+        assert!(identity.admit_peer(&restored, &[]).is_err());
         // The news of the restored one comes later, and changes nothing.
         let later = KnownNode { line: 1, journal_start: 60, ..heard(2, 8, 5, 105) };
-        identity.meet(&third, &[later]).unwrap();
-        assert!(identity.meet(&restored, &[]).is_err());
+        identity.admit_peer(&third, &[later]).unwrap();
+        assert!(identity.admit_peer(&restored, &[]).is_err());
     }
 
     #[test]

@@ -2,13 +2,12 @@
 //! other nodes, the registry of local replicas, the cluster's control loops ([`System`]), the
 //! metrics, and the gateway that routes client requests.
 //!
-//! [`Prepared`] has what they are built from: the configuration, threads, sockets and the locked
-//! data directory (`lock`). Its `world` is the platform: disk, network, clocks and TLS.
+//! They are built from [`NodeResources`]: the configuration, threads, sockets, the locked data
+//! directory, and the platform (disk, network, clocks and TLS).
 //!
-//! `versions` has the format versions that this binary supports, and the one in use. `identity` has
-//! the node's persistent IDs, and its *fence* lists the nodes that it refuses. A *reactor* is a
-//! thread that runs replicas, and a `pool` has threads for blocking work. The `map` is this node's
-//! copy of the cluster map, which lists the nodes and ranges (shards).
+//! A *reactor* is a thread that runs replicas, and a `pool` has threads for blocking work. The
+//! `map` is this node's copy of the cluster map, which lists the nodes and ranges (shards).
+//! `versions` has the format versions that this binary supports, and the one in use.
 
 use std::io;
 use std::sync::Arc;
@@ -22,103 +21,103 @@ use holdfast_runtime::net::Listener;
 use holdfast_wire::v1;
 
 use super::StartError;
-use super::files::Files;
+use super::files::DataDirFiles;
 use super::local::ThisNode;
 use super::options::transport_options;
 use super::ports;
-use super::prepare::Prepared;
+use super::prepare::NodeResources;
 use crate::audit::{AuditFile, AuditWriter};
 use crate::config::Config;
 use crate::loads::NodeLoads;
-use crate::metrics::{Metrics, Sources};
+use crate::metrics::{MetricSources, Metrics};
 use crate::peers::{Transport, TransportDeps};
 use crate::registry::{Registry, RegistryDeps};
 
 /// Returns the addresses, zone and weight that this node advertises. The ID is filled in later.
-fn describe(prepared: &Prepared) -> v1::Node {
-    let config = &prepared.config;
+fn describe(resources: &NodeResources) -> v1::Node {
+    let config = &resources.config;
     // If the system picked the port, the configuration does not know it.
     let picked = |address: String, listener: Option<&Arc<dyn Listener>>| match listener {
         Some(listener) if address.ends_with(":0") => listener.local_address().to_string(),
         _ => address,
     };
-    let client = prepared.clients.first().map(|port| &port.listener);
+    let client = resources.clients.first().map(|port| &port.listener);
     v1::Node {
         id: 0,
         client_address: picked(config.client_address(), client),
-        peer_address: picked(config.peer_address(), Some(&prepared.peer)),
+        peer_address: picked(config.peer_address(), Some(&resources.peer)),
         http_address: config.http_address(),
         zone: config.node.zone.clone(),
         weight_milli: config.node.weight_milli(),
     }
 }
 
-pub(super) fn transport(prepared: &Prepared) -> Transport {
-    let environment = &prepared.world.environment;
+pub(super) fn transport(resources: &NodeResources) -> Transport {
+    let environment = &resources.platform.environment;
     let deps = TransportDeps {
-        net: prepared.world.encryption.to_peers(prepared.world.net.clone()),
+        net: resources.platform.encryption.to_peers(resources.platform.net.clone()),
         clock: environment.clock.clone(),
         entropy: environment.entropy.clone(),
-        identity: prepared.identity.clone(),
-        description: describe(prepared),
-        reactors: prepared.reactors.clone(),
-        versions: prepared.lock.versions().clone(),
-        pool: prepared.transfer_pool.clone(),
-        identity_pool: prepared.identity_pool.clone(),
+        identity: resources.identity.clone(),
+        description: describe(resources),
+        reactors: resources.reactors.clone(),
+        versions: resources.locked_dir.versions().clone(),
+        pool: resources.transfer_pool.clone(),
+        identity_pool: resources.identity_pool.clone(),
     };
-    let transport = Transport::new(transport_options(&prepared.config), deps);
+    let transport = Transport::new(transport_options(&resources.config), deps);
     let main = &transport.description().client_address;
-    transport.set_ports(ports::advertised(&prepared.config, main, &prepared.clients));
+    transport.set_ports(ports::advertised(&resources.config, main, &resources.clients));
     // The cluster's wall time is agreed among the nodes, and replicas open before any peer is
     // connected. The clock must not conclude that this node is alone, and trust its own wall time.
     // Nodes that a disaster recovery has declared lost are not expected.
-    let own = prepared.identity.membership().map(|(_, node)| node);
-    let others = prepared.map.nodes.keys().copied().filter(|id| Some(*id) != own);
-    transport.clock().expect(others.filter(|id| !prepared.identity.fence().refuses(*id)));
+    let own = resources.identity.membership().map(|(_, node)| node);
+    let others = resources.map.nodes.keys().copied().filter(|id| Some(*id) != own);
+    transport.clock().expect(others.filter(|id| !resources.identity.fence().is_declared_lost(*id)));
     transport
 }
 
 pub(super) fn registry_deps(
-    prepared: &Prepared,
+    resources: &NodeResources,
     map: &Arc<MapCache>,
     transport: &Transport,
 ) -> RegistryDeps {
     RegistryDeps {
-        environment: prepared.world.environment.clone(),
-        identity: prepared.identity.clone(),
+        environment: resources.platform.environment.clone(),
+        identity: resources.identity.clone(),
         peers: Arc::new(transport.clone()),
         map: map.clone(),
-        reactors: prepared.reactors.clone(),
-        pool: prepared.pool.clone(),
-        transfer_pool: prepared.transfer_pool.clone(),
-        workers: prepared.world.workers.clone(),
-        fatal: prepared.world.fatal.clone(),
+        reactors: resources.reactors.clone(),
+        pool: resources.pool.clone(),
+        transfer_pool: resources.transfer_pool.clone(),
+        workers: resources.platform.workers.clone(),
+        fatal: resources.platform.fatal.clone(),
     }
 }
 
 pub(super) fn system(
-    prepared: &Prepared,
+    resources: &NodeResources,
     map: &Arc<MapCache>,
     transport: &Transport,
     registry: &Registry,
     loads: &Arc<NodeLoads>,
 ) -> Arc<System> {
-    let environment = &prepared.world.environment;
-    let versions = prepared.lock.versions();
-    let files = Files {
+    let environment = &resources.platform.environment;
+    let versions = resources.locked_dir.versions();
+    let files = DataDirFiles {
         disk: environment.disk.clone(),
-        dir: prepared.data_dir.clone(),
-        identity: prepared.identity.clone(),
+        dir: resources.data_dir.clone(),
+        identity: resources.identity.clone(),
         versions: versions.clone(),
     };
-    let encryption = prepared.world.encryption.clone();
+    let encryption = resources.platform.encryption.clone();
     let system = System::new(SystemDeps {
         clock: transport.clock().clone(),
         entropy: environment.entropy.clone(),
         files: Arc::new(files),
         versions: versions.clone(),
-        description: describe(prepared),
-        is_client_address_set: !prepared.config.advertise.client.is_empty(),
+        description: describe(resources),
+        is_client_address_set: !resources.config.advertise.client.is_empty(),
         transport: Arc::new(transport.clone()),
         registry: Arc::new(registry.clone()),
         // The same replicas, with the operations for a recovery from a lost majority.
@@ -126,73 +125,73 @@ pub(super) fn system(
         // The load of this node's reactors and ranges.
         loads: loads.clone(),
         map: map.clone(),
-        pool: prepared.pool.clone(),
-        balance_leaders: prepared.config.cluster.balance_leaders,
-        dead_after: Duration::from_millis(prepared.config.cluster.dead_after_ms),
+        pool: resources.pool.clone(),
+        balance_leaders: resources.config.cluster.balance_leaders,
+        dead_after: Duration::from_millis(resources.config.cluster.dead_after_ms),
         // The *boot delay*, for which a restarted voter does not vote, outlasts every leader lease.
         // So it serves as an upper bound on a lease.
-        lease_max: super::options::timings(&prepared.config).boot_delay(),
+        lease_max: super::options::timings(&resources.config).boot_delay(),
         // *Seeds* are asked whether a cluster exists; *founders* bootstrap a new one together.
-        seeds: prepared.config.cluster.seeds_and_founders(),
-        founders: prepared.config.cluster.founders.clone(),
+        seeds: resources.config.cluster.seeds_and_founders(),
+        founders: resources.config.cluster.founders.clone(),
         // The periodic consistency checks, which compare the replicas of a range.
         checks: CheckOptions {
-            bytes_per_second: prepared.config.engine.check_bytes_per_second,
-            interval: Duration::from_millis(prepared.config.cluster.check_interval_ms),
+            bytes_per_second: resources.config.engine.check_bytes_per_second,
+            interval: Duration::from_millis(resources.config.cluster.check_interval_ms),
         },
-        auth_staleness_max: prepared.config.cluster.auth_staleness_max(),
+        auth_staleness_max: resources.config.cluster.auth_staleness_max(),
         certificates: Arc::new(move || encryption.expiries()),
     });
-    system.bootstrap.configure(prepared.config.cluster.bootstrap());
+    system.bootstrap.configure(resources.config.cluster.bootstrap());
     system
 }
 
 pub(super) fn metrics(
-    prepared: &Prepared,
+    resources: &NodeResources,
     map: &Arc<MapCache>,
     transport: &Transport,
     registry: &Registry,
     system: &Arc<System>,
 ) -> Arc<Metrics> {
-    let environment = &prepared.world.environment;
-    Metrics::new(Sources {
+    let environment = &resources.platform.environment;
+    Metrics::new(MetricSources {
         map: map.clone(),
         activities: Arc::default(),
         registry: registry.clone(),
         transport: transport.clone(),
         system: system.clone(),
         disk: environment.disk.clone(),
-        data_dir: prepared.data_dir.clone(),
+        data_dir: resources.data_dir.clone(),
         clock: environment.clock.clone(),
         started: environment.clock.monotonic(),
-        pool: prepared.pool.clone(),
-        disk_reader: prepared.disk_reader.clone(),
-        encryption: prepared.world.encryption.clone(),
-        connection_permits: prepared.connection_permits.clone(),
-        connections_max: prepared.config.listen.connections_max,
-        watch_budget: prepared.watch_budget.clone(),
-        audit: prepared.audit.clone(),
+        pool: resources.pool.clone(),
+        disk_reader: resources.disk_reader.clone(),
+        encryption: resources.platform.encryption.clone(),
+        connection_permits: resources.connection_permits.clone(),
+        connections_max: resources.config.listen.connections_max,
+        watch_budget: resources.watch_budget.clone(),
+        audit: resources.audit.clone(),
     })
 }
 
 /// Opens the audit log file, if auditing is enabled. Setting `is_rotated` reopens the file.
 pub(super) async fn audit_writer(
-    prepared: &Prepared,
+    resources: &NodeResources,
     is_rotated: &Arc<AtomicBool>,
 ) -> Result<Option<AuditWriter>, StartError> {
-    let Some(audit) = prepared.audit.clone() else { return Ok(None) };
-    let environment = &prepared.world.environment;
-    let path = prepared.config.audit.path(&prepared.data_dir);
+    let Some(audit) = resources.audit.clone() else { return Ok(None) };
+    let environment = &resources.platform.environment;
+    let path = resources.config.audit.path(&resources.data_dir);
     let text = format!("cannot open the audit log {} (audit.file)", path.display());
     let failed = |error: io::Error| StartError::System(format!("{text}: {error}"));
-    let pool = prepared.world.workers.pool("audit", 1, 1).map_err(failed)?;
+    let pool = resources.platform.workers.pool("audit", 1, 1).map_err(failed)?;
     let disk = environment.disk.clone();
     let is_rotated = is_rotated.clone();
-    let reserved_bytes = prepared.config.disk.read_only_below_bytes / 2;
+    let reserved_bytes = resources.config.disk.read_only_below_bytes / 2;
     let file = AuditFile { disk, path, reserved_bytes, is_rotated, opened: None };
     let opened = pool.run(move || file.begin()).await;
     let file = opened.map_err(io::Error::other).and_then(|file| file).map_err(failed)?;
-    let identity = prepared.identity.clone();
+    let identity = resources.identity.clone();
     let clock = environment.clock.clone();
     Ok(Some(AuditWriter { audit, identity, clock, pool, file: Some(file) }))
 }
@@ -213,7 +212,7 @@ fn http_names(config: &Config) -> Vec<String> {
 }
 
 pub(super) fn gateway(
-    prepared: &Prepared,
+    resources: &NodeResources,
     map: &Arc<MapCache>,
     transport: &Transport,
     registry: &Registry,
@@ -221,30 +220,30 @@ pub(super) fn gateway(
     metrics: &Arc<Metrics>,
     tasks: &holdfast_runtime::Tasks,
 ) -> Gateway {
-    let environment = &prepared.world.environment;
+    let environment = &resources.platform.environment;
     Gateway::new(GatewayParts {
         local: Arc::new(ThisNode {
             registry: registry.clone(),
             system: system.clone(),
             transport: transport.clone(),
-            reactors: prepared.reactors.clone(),
+            reactors: resources.reactors.clone(),
         }),
         map: map.clone(),
         forward: Arc::new(transport.clone()),
         admin: Arc::new(Admin(system.clone())),
         roles: system.users.roles().clone(),
         observer: metrics.clone(),
-        audit: prepared.audit.clone(),
-        limits: prepared.config.limits.clone(),
-        users: prepared.world.users,
-        arriving_bytes_max: arriving_bytes_max(&prepared.config),
-        watch_budget: prepared.watch_budget.clone(),
-        backup_bytes_per_second: prepared.config.backup.bytes_per_second,
-        disk: prepared.disk_reader.clone(),
-        password_pool: prepared.password_pool.clone(),
+        audit: resources.audit.clone(),
+        limits: resources.config.limits.clone(),
+        users: resources.platform.users,
+        arriving_bytes_max: arriving_bytes_max(&resources.config),
+        watch_budget: resources.watch_budget.clone(),
+        backup_bytes_per_second: resources.config.backup.bytes_per_second,
+        disk: resources.disk_reader.clone(),
+        password_pool: resources.password_pool.clone(),
         tasks: tasks.clone(),
         clock: transport.clock().clone(),
         entropy: environment.entropy.clone(),
-        http_names: http_names(&prepared.config),
+        http_names: http_names(&resources.config),
     })
 }

@@ -22,14 +22,14 @@ use crate::sealed::{self, Kind};
 const NEWCOMER: &str = "NEWCOMER";
 
 /// The files of a node's data directory.
-pub(super) struct Files {
+pub(super) struct DataDirFiles {
     pub disk: Arc<dyn Disk>,
     pub dir: PathBuf,
     pub identity: Arc<Identity>,
     pub versions: Versions,
 }
 
-impl NodeFiles for Files {
+impl NodeFiles for DataDirFiles {
     /// Returns the cluster and the ID of this node; `None` before it belongs to a cluster.
     fn membership(&self) -> Option<(ClusterId, NodeId)> {
         self.identity.membership()
@@ -37,7 +37,7 @@ impl NodeFiles for Files {
 
     /// Returns the random ID of this data directory.
     fn store(&self) -> StoreId {
-        self.identity.store()
+        self.identity.store_id()
     }
 
     fn join(&self, cluster: ClusterId, node: NodeId) -> Result<(), String> {
@@ -66,7 +66,7 @@ impl NodeFiles for Files {
     /// Returns, for each node that this one has contacted or learned of, its address and its latest
     /// known process start. They serve to detect a wiped or rolled-back data directory.
     fn known_nodes(&self) -> Vec<KnownNode> {
-        self.identity.known()
+        self.identity.known_nodes()
     }
 
     /// Returns the record of disaster recoveries (the *fence*): the nodes that were declared lost,
@@ -99,7 +99,7 @@ impl NodeFiles for Files {
 
     /// Records that the directory has reached `version`, a *cluster version*, which determines the
     /// formats and features that the nodes use.
-    fn raise(&self, version: u32) -> Result<(), String> {
+    fn raise_version(&self, version: u32) -> Result<(), String> {
         data_dir::raise(&*self.disk, &self.dir, &self.versions, version).map_err(text)
     }
 }

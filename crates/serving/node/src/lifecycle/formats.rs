@@ -25,8 +25,8 @@ pub(super) fn check(disk: &dyn Disk, dir: &Path) -> Result<(), StartError> {
     }
     holdfast_journal::check_formats(disk, &dir.join("journal")).map_err(RegistryError::from)?;
     let mut replicas = disk.list(&dir.join("ranges")).unwrap_or_default();
-    // Files of removed replicas may be truncated, so their last bytes are arbitrary. Skip these
-    // *remains*, and entries such as `lost+found`.
+    // Files of removed replicas may be truncated, so their last bytes are arbitrary. Skip their
+    // directories, and entries such as `lost+found`.
     replicas.retain(|path| !holdfast_lsm::is_remains(path) && !holdfast_env::is_volume_entry(path));
     for replica in replicas {
         holdfast_lsm::check_formats(disk, &replica).map_err(RegistryError::from)?;

@@ -63,7 +63,7 @@ impl Node {
 
     /// Checks that a node that has moved is not a copy of one that runs at its previous address.
     /// This must precede any introduction, which would make the peers refuse the original.
-    pub(super) async fn check_original(&self) -> Result<(), StartError> {
+    pub(super) async fn check_not_clone(&self) -> Result<(), StartError> {
         let Some((node, address)) = self.moved_from() else { return Ok(()) };
         match self.transport.node_at(&address).await {
             Some(found) if self.identity.is_duplicated_by(&found) => {
@@ -80,21 +80,21 @@ impl Node {
     }
 
     async fn introduce_to_seeds(&self) {
-        let patience = timings(&self.config).boot_delay();
-        self.transport.introduce_at(&self.config.cluster.seeds_and_founders(), patience).await;
+        let wait_max = timings(&self.config).boot_delay();
+        self.transport.introduce_at(&self.config.cluster.seeds_and_founders(), wait_max).await;
     }
 
     /// Introduces the node to all nodes it knows, before it participates in anything. It waits for
     /// unreachable nodes only for the boot delay, during which a restarted node cannot vote anyway.
     pub(super) async fn introduce(&self) -> Result<(), StartError> {
         let map = self.map.load();
-        let patience = timings(&self.config).boot_delay();
+        let wait_max = timings(&self.config).boot_delay();
         if map.nodes.len() <= 1 {
             // An old copy of the directory may not know that others have joined.
             self.introduce_to_seeds().await;
         }
-        let nodes = to_meet(&map, self.identity.known_addresses());
-        self.transport.introduce(&nodes, patience).await;
+        let nodes = peers_to_contact(&map, self.identity.known_addresses());
+        self.transport.introduce(&nodes, wait_max).await;
         let verdict = self.transport.verdict().borrow().clone();
         match verdict {
             PeerVerdict::Refused(reason) => {
@@ -108,13 +108,13 @@ impl Node {
     /// Checks that peers can reach this node if it has moved, since it would otherwise receive no
     /// log entries. Peers learn the new address from its introduction. Those that are still
     /// starting forget the address, so the introduction is repeated.
-    pub(super) async fn check_address(&self) -> Result<(), StartError> {
+    pub(super) async fn check_reachable_after_move(&self) -> Result<(), StartError> {
         let Some((own, known)) = &self.moved_from() else { return Ok(()) };
         let map = self.map.load();
         let given = &self.transport.description().peer_address;
-        let store = self.identity.store().to_bytes();
-        let patience = Deadline::after(reached_max(&self.config));
-        while !patience.has_passed() {
+        let store = self.identity.store_id().to_bytes();
+        let deadline = Deadline::after(reachability_timeout(&self.config));
+        while !deadline.has_passed() {
             // The old address may be another name for the new one, which is fine too.
             let probing = join(self.transport.probe(known), self.introduce());
             let (response, introduced) = probing.await;
@@ -173,19 +173,22 @@ impl Node {
 
 /// Returns the nodes that have to accept this one, with their addresses.
 ///
-/// These are the nodes of the map. Other nodes in `met` have left the cluster, and would delay
-/// every start. They are included only if the map may be incomplete: it lists just this node, or it
-/// is the provisional map of a bootstrap.
-fn to_meet(map: &ClusterMap, met: Vec<(NodeId, String)>) -> BTreeMap<NodeId, String> {
+/// These are the nodes of the map. Other nodes in `known_nodes` have left the cluster, and would
+/// delay every start. They are included only if the map may be incomplete: it lists just this node,
+/// or it is the provisional map of a bootstrap.
+fn peers_to_contact(
+    map: &ClusterMap,
+    known_nodes: Vec<(NodeId, String)>,
+) -> BTreeMap<NodeId, String> {
     let is_complete = map.revision.0 > 0 && map.nodes.len() > 1;
-    let met = met.into_iter().filter(|_| !is_complete);
-    met.chain(map.nodes.values().map(|node| (node.id, node.peer_address.clone()))).collect()
+    let known_nodes = known_nodes.into_iter().filter(|_| !is_complete);
+    known_nodes.chain(map.nodes.values().map(|node| (node.id, node.peer_address.clone()))).collect()
 }
 
 /// Returns the longest time until a peer reaches a node that has moved, if both start at once. The
 /// peer first waits for unreachable nodes. It then has to learn the new address, time out on the
 /// old one, and connect.
-fn reached_max(config: &Config) -> Duration {
+fn reachability_timeout(config: &Config) -> Duration {
     let options = transport_options(config);
     timings(config).boot_delay() + 3 * options.connect_timeout + options.reconnect_max
 }
@@ -205,8 +208,8 @@ mod tests {
                 let node = v1::Node { id: *id, ..v1::Node::default() };
                 map.nodes.insert(NodeId(*id), node.try_into().unwrap());
             }
-            let met = vec![(NodeId(2), "b".to_owned()), (NodeId(3), "c".to_owned())];
-            to_meet(&map, met).into_keys().map(|id| id.0).collect()
+            let known_nodes = vec![(NodeId(2), "b".to_owned()), (NodeId(3), "c".to_owned())];
+            peers_to_contact(&map, known_nodes).into_keys().map(|id| id.0).collect()
         };
         assert_eq!(probing(9, &[1, 3, 4]), [1, 3, 4]);
         assert_eq!(probing(0, &[1, 4]), [1, 2, 3, 4]);

@@ -1,8 +1,8 @@
 //! Binds the listening sockets of a node, with TLS if it is configured.
 //!
-//! A `World` has what the node gets from its environment: the network (real or simulated), the TLS
-//! settings, and the additional protocols (*adapters*) and client ports to serve. A *keyspace* is a
-//! named set of keys, and an additional client port can be dedicated to one.
+//! The [`Platform`] provides the network (real or simulated), the TLS settings, and the additional
+//! protocols (*adapters*) and client ports to serve. A *keyspace* is a named set of keys, and an
+//! additional client port can be dedicated to one.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -35,19 +35,19 @@ pub(super) async fn bind(
 }
 
 /// Binds the client ports: first the one of section `[listen]`, then the additional ones of
-/// `world`, which also provides the network and TLS.
+/// `platform`, which also provides the network and TLS.
 pub(super) async fn bind_clients(
-    world: &World,
+    platform: &World,
     config: &Config,
 ) -> Result<Vec<BoundPort>, StartError> {
-    let net = world.encryption.of_clients(world.net.clone(), None);
+    let net = platform.encryption.of_clients(platform.net.clone(), None);
     let listener = bind(&*net, "listen.client", &config.listen.client).await?;
     let advertise = String::new();
-    let adapters = world.adapters.clone();
+    let adapters = platform.adapters.clone();
     let mut ports = vec![BoundPort { listener, advertise, adapters }];
-    for port in &world.more_ports {
+    for port in &platform.more_ports {
         let keyspace = port.adapters.first().map(|adapter| adapter.keyspace.as_str());
-        let net = world.encryption.of_clients(world.net.clone(), keyspace);
+        let net = platform.encryption.of_clients(platform.net.clone(), keyspace);
         let listener = bind(&*net, port.key, &port.address).await?;
         // Refuses plaintext on a non-loopback address, unless `listen.insecure` allows it.
         let exposed = config.check_exposure(port.key, listener.local_address());

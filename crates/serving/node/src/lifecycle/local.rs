@@ -61,7 +61,7 @@ impl LocalNode for ThisNode {
     fn admit(&self) -> Result<(), ApiError> {
         match self.system.own.phase() {
             // The disk has hung for so long that clients have to use other nodes.
-            Phase::Serving if self.registry.is_disk_lost() => {
+            Phase::Serving if self.registry.has_disk_timed_out() => {
                 Err(ApiError::NotReady(format!("{DISK_HANGS} on this node; use another node")))
             }
             Phase::Serving => Ok(()),
@@ -109,7 +109,7 @@ impl LocalNode for ThisNode {
     /// Returns whether the disk is full, and the bytes that can be written until it is.
     fn disk_figures(&self) -> DiskFigures {
         let room_bytes = self.registry.room_bytes().unwrap_or_default();
-        DiskFigures { is_full: self.registry.room() == Room::None, room_bytes }
+        DiskFigures { is_full: self.registry.space_level() == Room::None, room_bytes }
     }
 
     fn liveness(&self) -> BoxFuture<'static, Result<(), String>> {
@@ -130,7 +130,7 @@ impl LocalNode for ThisNode {
     }
 
     /// Whether writes to the disk have made no progress for a moment. If that lasts long, the disk
-    /// counts as *lost*, and `admit` fails.
+    /// has timed out, and `admit` fails.
     fn is_disk_silent(&self) -> bool {
         self.registry.is_disk_silent()
     }

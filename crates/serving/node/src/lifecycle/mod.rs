@@ -160,7 +160,7 @@ pub struct Node {
     pool: Pool,
     transfer_pool: Pool,
     /// A thread for the blocking steps of the shutdown.
-    stopping: Pool,
+    shutdown_pool: Pool,
     client_address: SocketAddr,
     /// Set when the audit log has been rotated, and must be reopened.
     is_audit_rotated: Arc<AtomicBool>,

@@ -36,13 +36,13 @@ const TRANSFER_THREADS: usize = 4;
 const POOL_QUEUE_MAX: usize = 4_096;
 
 /// The resources from which the node's components are built.
-pub(super) struct Prepared {
+pub(super) struct NodeResources {
     pub(super) config: Config,
     /// The platform: disk, network, clocks and TLS.
-    pub(super) world: World,
+    pub(super) platform: World,
     pub(super) data_dir: PathBuf,
     /// The data directory, locked against other processes.
-    pub(super) lock: DataDir,
+    pub(super) locked_dir: DataDir,
     pub(super) identity: Arc<Identity>,
     pub(super) map: ClusterMap,
     /// The threads that run replicas and serve connections.
@@ -56,7 +56,7 @@ pub(super) struct Prepared {
     /// A thread for writing the identity file, so that handshakes do not queue behind other work.
     pub(super) identity_pool: Pool,
     /// A thread for the blocking steps of the shutdown.
-    pub(super) stopping: Pool,
+    pub(super) shutdown_pool: Pool,
     /// One permit for each client connection that may still be opened.
     pub(super) connection_permits: Arc<Semaphore>,
     /// The memory for open watches.
@@ -70,12 +70,12 @@ pub(super) struct Prepared {
 /// Acquires the resources. `single` is the flag `--single`, which bootstraps a one-node cluster.
 pub(super) async fn prepare(
     config: Config,
-    world: World,
+    platform: World,
     single: bool,
-) -> Result<Prepared, StartError> {
+) -> Result<NodeResources, StartError> {
     let text = |e: std::io::Error| StartError::System(e.to_string());
     let data_dir = PathBuf::from(&config.node.data_dir);
-    let workers = &world.workers;
+    let workers = &platform.workers;
     let reactors = workers.reactors("reactor", config.runtime.reactor_count()).map_err(text)?;
     // `squeezed!` yields the usual value, except in simulations that choose the small one.
     let queue_max = holdfast_env::squeezed!("disk pool", POOL_QUEUE_MAX, 4);
@@ -92,10 +92,10 @@ pub(super) async fn prepare(
     let password_pool =
         workers.pool_with_priority("passwords", Priority::Low, hashing, READS_MAX).map_err(text)?;
     let identity_pool = workers.pool("identity", 1, POOL_QUEUE_MAX).map_err(text)?;
-    let stopping = workers.pool("stopping", 1, POOL_QUEUE_MAX).map_err(text)?;
+    let shutdown_pool = workers.pool("stopping", 1, POOL_QUEUE_MAX).map_err(text)?;
     // Bound on a reactor, because a listener belongs to the async runtime on which it was bound.
     let bind_config = config.clone();
-    let own = world.clone();
+    let own = platform.clone();
     let bound = holdfast_runtime::spawn_on(reactors.handle(0), async move {
         let clients = bind_clients(&own, &bind_config).await?;
         let peers = own.encryption.of_peers(own.net.clone());
@@ -104,11 +104,11 @@ pub(super) async fn prepare(
     });
     let (clients, peer) = bound.await.map_err(|e| StartError::System(e.to_string()))??;
     // On the pool, so that health checks and signals are still handled if the disk hangs.
-    let environment = world.environment.clone();
+    let environment = platform.environment.clone();
     let dir = data_dir.clone();
-    let newest = world.newest_version;
+    let newest = platform.newest_version;
     let opened = pool.run(move || open_directory(&environment, &dir, newest)).await;
-    let (lock, identity, map) = opened.map_err(|e| StartError::System(e.to_string()))??;
+    let (locked_dir, identity, map) = opened.map_err(|e| StartError::System(e.to_string()))??;
     if let (Some((found, _)), Some(expected)) = (identity.membership(), config.cluster.expected())
         && found != expected
     {
@@ -117,14 +117,14 @@ pub(super) async fn prepare(
     if single {
         check_single(&config, &map, identity.membership().is_some())?;
     }
-    Ok(Prepared {
+    Ok(NodeResources {
         connection_permits: Arc::new(Semaphore::new(config.listen.connections_max)),
         watch_budget: WatchBudget::new(config.admission.watch_bytes_max),
         audit: Audit::new(config.audit.settings()),
         config,
-        world,
+        platform,
         data_dir,
-        lock,
+        locked_dir,
         identity,
         map,
         reactors,
@@ -133,7 +133,7 @@ pub(super) async fn prepare(
         disk_reader: Arc::new(disk_reader),
         password_pool,
         identity_pool,
-        stopping,
+        shutdown_pool,
         clients,
         peer,
     })
@@ -145,7 +145,7 @@ fn open_directory(
     data_dir: &std::path::Path,
     newest_version: u32,
 ) -> Result<(DataDir, Arc<Identity>, ClusterMap), StartError> {
-    let lock = DataDir::open(&*environment.disk, data_dir, newest_version)?;
+    let locked_dir = DataDir::open(&*environment.disk, data_dir, newest_version)?;
     formats::check(&*environment.disk, data_dir)?;
     let identity =
         Identity::open(environment.disk.clone(), &*environment.entropy, data_dir.to_owned())?;
@@ -154,7 +154,7 @@ fn open_directory(
         return Err(StartError::Refused(with_remedy(&reason)));
     }
     let map = load_map(environment, data_dir, &identity)?;
-    Ok((lock, Arc::new(identity), map))
+    Ok((locked_dir, Arc::new(identity), map))
 }
 
 /// Reads the node's copy of the map, or returns a provisional one.
@@ -181,12 +181,16 @@ fn load_map(
 
 /// Returns a map with which node `own` can read range 0, and which any other map replaces.
 ///
-/// It lists the nodes that were `met`, so that this one does not trust its clock as if it were
-/// alone. It requires authentication, so that no client is served until the users are known.
-fn provisional_map(cluster: ClusterId, own: NodeId, met: Vec<(NodeId, String)>) -> ClusterMap {
+/// It lists the `known_nodes`, so that this one does not trust its clock as if it were alone. It
+/// requires authentication, so that no client is served until the users are known.
+fn provisional_map(
+    cluster: ClusterId,
+    own: NodeId,
+    known_nodes: Vec<(NodeId, String)>,
+) -> ClusterMap {
     let mut map = ClusterMap::new(cluster, Revision(0));
     map.has_users = true;
-    for (id, peer_address) in met.into_iter().filter(|(id, _)| *id != own) {
+    for (id, peer_address) in known_nodes.into_iter().filter(|(id, _)| *id != own) {
         let node = NodeDescriptor {
             id,
             peer_address,

@@ -1,5 +1,5 @@
-//! The second half of a node's start, after `prepare` has gathered its resources (`Prepared`). It
-//! builds the components, has the peers accept the node, and begins to serve clients.
+//! The second half of a node's start, after `prepare` has acquired its [`NodeResources`]. It builds
+//! the components, has the peers accept the node, and begins to serve clients.
 //!
 //! Two processes must never act as the same node. Suppose that the *cluster map* (the cached list
 //! of nodes) has node 2 at address A, and node 2 starts at address B. Either it has *moved*, or its
@@ -7,8 +7,7 @@
 //! runs at A. Only then does it introduce itself to its peers, and check that they can reach B.
 //!
 //! The *registry* hosts the local replicas, the *gateway* routes client requests, and `system` has
-//! the cluster's control loops. *Reactors* are the threads that run replicas and connections. The
-//! `World` is the platform that the node runs on, real or simulated.
+//! the cluster's control loops. *Reactors* are the threads that run replicas and connections.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +23,7 @@ use tokio::sync::Semaphore;
 use super::components::{audit_writer, gateway, metrics, registry_deps, system, transport};
 use super::listen::BoundPort;
 use super::options::registry_options;
-use super::prepare::{Prepared, prepare};
+use super::prepare::{NodeResources, prepare};
 use super::{Node, StartError, World};
 use crate::config::Config;
 use crate::loads::NodeLoads;
@@ -42,14 +41,14 @@ impl Node {
     /// [`StartError`]: nothing runs.
     pub fn start(
         config: Config,
-        world: World,
+        platform: World,
         single: bool,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(async move {
-            let prepared = prepare(config, world, single).await?;
-            let handle = prepared.reactors.handle(0).clone();
+            let resources = prepare(config, platform, single).await?;
+            let handle = resources.reactors.handle(0).clone();
             // Everything spawned from here on runs on the reactors, not on the caller's runtime.
-            let started = holdfast_runtime::spawn_on(&handle, start_components(prepared, single));
+            let started = holdfast_runtime::spawn_on(&handle, start_components(resources, single));
             started.await.map_err(|e| StartError::System(format!("cannot start the node: {e}")))?
         })
     }
@@ -73,9 +72,9 @@ impl Node {
         // Frees the disk space of removed replicas in the background.
         self.tasks.spawn(self.registry.clone().free_removed(self.tasks.stop_signal()));
         // The three steps in the module's header. A node that has not moved only introduces itself.
-        self.check_original().await?;
+        self.check_not_clone().await?;
         self.introduce().await?;
-        self.check_address().await?;
+        self.check_reachable_after_move().await?;
         let is_introduced = *self.transport.verdict().borrow() != PeerVerdict::Unknown;
         assert!(is_introduced, "a node serves only after its peers were asked to accept it");
         // Gives the backup service access to the gateway's leases.
@@ -84,8 +83,8 @@ impl Node {
         let gateway = self.gateway.clone();
         // The periodic maintenance of each replica also completes its unfinished transactions.
         let visit = move |replica: &_| gateway.tend_transactions(replica);
-        self.tasks.spawn(self.registry.clone().tend(visit, self.tasks.stop_signal()));
-        self.tasks.spawn(self.registry.clone().watch_space(self.tasks.stop_signal()));
+        self.tasks.spawn(self.registry.clone().run_maintenance(visit, self.tasks.stop_signal()));
+        self.tasks.spawn(self.registry.clone().monitor_disk(self.tasks.stop_signal()));
         // Clients can be authenticated only once this node has read the cluster's users.
         self.system.users.know_users(self.transport.newest_map()).await;
         clients.into_iter().try_for_each(|port| self.serve_clients(port, &connection_permits))
@@ -132,33 +131,34 @@ fn allow_summaries_when_safe(versions: &Versions, registry: &Registry) {
 }
 
 /// Starts the components in order. Runs on reactor 0.
-async fn start_components(prepared: Prepared, single: bool) -> Result<Node, StartError> {
+async fn start_components(resources: NodeResources, single: bool) -> Result<Node, StartError> {
     let is_audit_rotated = Arc::default();
-    let audit_writer = audit_writer(&prepared, &is_audit_rotated).await?;
-    let map = Arc::new(MapCache::new(prepared.map.clone()));
-    let transport = transport(&prepared);
-    let deps = registry_deps(&prepared, &map, &transport);
-    let registry = Registry::open(registry_options(&prepared.config), deps).await?;
-    allow_summaries_when_safe(prepared.lock.versions(), &registry);
+    let audit_writer = audit_writer(&resources, &is_audit_rotated).await?;
+    let map = Arc::new(MapCache::new(resources.map.clone()));
+    let transport = transport(&resources);
+    let deps = registry_deps(&resources, &map, &transport);
+    let registry = Registry::open(registry_options(&resources.config), deps).await?;
+    allow_summaries_when_safe(resources.locked_dir.versions(), &registry);
     transport.set_inbound(registry.inbound());
     let loads = NodeLoads::new(registry.clone());
-    let system = system(&prepared, &map, &transport, &registry, &loads);
-    let metrics = metrics(&prepared, &map, &transport, &registry, &system);
+    let system = system(&resources, &map, &transport, &registry, &loads);
+    let metrics = metrics(&resources, &map, &transport, &registry, &system);
     let tasks = Tasks::new();
-    let gateway = gateway(&prepared, &map, &transport, &registry, &system, &metrics, &tasks);
+    let gateway = gateway(&resources, &map, &transport, &registry, &system, &metrics, &tasks);
     // Components that were built before the gateway get their references to it now.
-    prepared.world.encryption.attach(gateway.roles().tenants());
+    resources.platform.encryption.attach(gateway.roles().tenants());
     // The newest revisions that clients have seen, for planning a disaster recovery.
     system.participant.attach(gateway.shown_revisions());
     // The prepared transactions whose outcome this node cannot learn.
     system.health.attach(gateway.blocked_parts());
     loads.attach(gateway.range_requests(), gateway.range_rates());
-    let Prepared { config, lock, identity, reactors, pool, stopping, connection_permits, .. } =
-        prepared;
-    let transfer_pool = prepared.transfer_pool;
-    let clients = prepared.clients;
-    let peer = prepared.peer;
-    let world = prepared.world;
+    let NodeResources { config, locked_dir, identity, reactors, pool, shutdown_pool, .. } =
+        resources;
+    let connection_permits = resources.connection_permits;
+    let transfer_pool = resources.transfer_pool;
+    let clients = resources.clients;
+    let peer = resources.peer;
+    let platform = resources.platform;
     let client_address = clients.first().map(|port| port.listener.local_address());
     let no_port = || StartError::System("no client port is configured".into());
     let node = Node {
@@ -176,21 +176,21 @@ async fn start_components(prepared: Prepared, single: bool) -> Result<Node, Star
         reactors,
         pool,
         transfer_pool,
-        stopping,
+        shutdown_pool,
         client_address: client_address.ok_or_else(no_port)?,
         is_audit_rotated,
-        _data_dir: lock,
+        _data_dir: locked_dir,
         config,
     };
     if let Some(writer) = audit_writer {
         node.tasks.spawn(writer.run(node.tasks.stop_signal()));
     }
-    let clock = world.environment.clock;
+    let clock = platform.environment.clock;
     let stop = node.tasks.stop_signal();
-    if matches!(world.workers, Workers::Threads) {
+    if matches!(platform.workers, Workers::Threads) {
         node.tasks.spawn(loads.measure(node.reactors.clone(), clock.clone(), stop.clone()));
     }
-    node.tasks.spawn(world.encryption.follow(node.pool.clone(), clock, stop));
+    node.tasks.spawn(platform.encryption.reload_periodically(node.pool.clone(), clock, stop));
     node.serve(clients, peer, connection_permits).await?;
     if single {
         node.bootstrap_single().await?;

@@ -1,8 +1,7 @@
 //! The graceful shutdown of a node.
 //!
 //! The `registry` has the node's replicas, `transport` its connections to peers, and `clients` the
-//! tasks of its client ports. *Reactors* are its single-threaded async runtimes. `stopping` is a
-//! thread for the blocking steps of the shutdown.
+//! tasks of its client ports. *Reactors* are its single-threaded async runtimes.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -30,7 +29,7 @@ impl Node {
         tracing::info!("stopping: transferring leadership and completing in-flight requests");
         self.transfer_leadership(deadline).await;
         self.stop_clients(deadline).await;
-        self.registry.shutdown(deadline, &self.stopping).await;
+        self.registry.shutdown(deadline, &self.shutdown_pool).await;
         self.transport.stop(deadline.remaining()).await;
         if let Err(error) = self.tasks.stop(deadline.remaining()).await {
             tracing::warn!(%error, "background tasks did not stop in time");
@@ -39,7 +38,7 @@ impl Node {
             tracing::warn!(%error, "reactor threads did not stop in time");
         }
         let pools = [self.transfer_pool.clone(), self.pool.clone()];
-        if self.stopping.run(move || pools.iter().for_each(Pool::stop)).await.is_err() {
+        if self.shutdown_pool.run(move || pools.iter().for_each(Pool::stop)).await.is_err() {
             tracing::warn!("cannot stop the worker threads");
         }
         tracing::info!("stopped");

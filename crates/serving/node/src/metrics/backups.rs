@@ -1,15 +1,14 @@
 //! The Prometheus metrics of scheduled backups.
 //!
 //! A *schedule* is a series of periodic backups. Its [`ScheduleCondition`] has the reported
-//! problems: why the last backup failed, and the known damage of stored ones. [`Page`] is the
-//! response to a scrape.
+//! problems: why the last backup failed, and the known damage of stored ones.
 
 use holdfast_wire::v1::{BackupSchedule, ScheduleCondition};
 
-use super::collect::{Encoded, Page};
+use super::collect::{EncodeResult, MetricsWriter};
 
 /// Writes the ages of the backups of each schedule, and its problems.
-pub(super) fn encode(schedules: &[BackupSchedule], page: &mut Page<'_>) -> Encoded {
+pub(super) fn encode(schedules: &[BackupSchedule], page: &mut MetricsWriter<'_>) -> EncodeResult {
     let label = |schedule: &BackupSchedule| [("schedule", schedule.name.clone())];
     let succeeded = schedules.iter().filter(|schedule| schedule.last.is_some());
     let ages = succeeded.map(|schedule| (label(schedule), schedule.age_ms / 1_000));

@@ -31,7 +31,7 @@ use crate::registry::{EngineTotals, Registry};
 
 /// The components from which metrics are read.
 #[derive(Clone)]
-pub struct Sources {
+pub struct MetricSources {
     pub map: Arc<MapCache>,
     /// The request statistics of each keyspace.
     pub activities: Arc<Activities>,
@@ -60,24 +60,24 @@ pub struct Sources {
     pub audit: Option<Arc<Audit>>,
 }
 
-impl fmt::Debug for Sources {
+impl fmt::Debug for MetricSources {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Sources").finish_non_exhaustive()
     }
 }
 
-pub(super) type Encoded = Result<(), fmt::Error>;
+pub(super) type EncodeResult = Result<(), fmt::Error>;
 
 /// The response to one scrape, to which metrics are appended.
-pub(super) struct Page<'a>(pub DescriptorEncoder<'a>);
+pub(super) struct MetricsWriter<'a>(pub DescriptorEncoder<'a>);
 
-impl Page<'_> {
-    fn counter(&mut self, name: &str, help: &str, value: u64) -> Encoded {
+impl MetricsWriter<'_> {
+    fn counter(&mut self, name: &str, help: &str, value: u64) -> EncodeResult {
         let mut encoder = self.0.encode_descriptor(name, help, None, MetricType::Counter)?;
         encoder.encode_counter::<NoLabelSet, _, u64>(&value, None)
     }
 
-    fn times(&mut self, name: &str, help: &str, times: &SyncTimes) -> Encoded {
+    fn times(&mut self, name: &str, help: &str, times: &SyncTimes) -> EncodeResult {
         let bounds = SYNC_TIMES.iter().map(Duration::as_secs_f64).chain([f64::INFINITY]);
         let buckets: Vec<_> = bounds.zip(times.counts).collect();
         let count = times.counts.iter().sum();
@@ -86,7 +86,7 @@ impl Page<'_> {
         encoder.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
     }
 
-    pub fn gauge(&mut self, name: &str, help: &str, value: u64) -> Encoded {
+    pub fn gauge(&mut self, name: &str, help: &str, value: u64) -> EncodeResult {
         self.gauge_of(name, help, None, &value)
     }
 
@@ -96,7 +96,7 @@ impl Page<'_> {
         help: &str,
         unit: Option<&Unit>,
         value: &impl EncodeGaugeValue,
-    ) -> Encoded {
+    ) -> EncodeResult {
         let mut encoder = self.0.encode_descriptor(name, help, unit, MetricType::Gauge)?;
         encoder.encode_gauge(value)
     }
@@ -106,7 +106,7 @@ impl Page<'_> {
         name: &str,
         help: &str,
         values: impl IntoIterator<Item = (L, u64)>,
-    ) -> Encoded {
+    ) -> EncodeResult {
         let mut encoder = self.0.encode_descriptor(name, help, None, MetricType::Counter)?;
         for (labels, value) in values {
             encoder.encode_family(&labels)?.encode_counter::<NoLabelSet, _, u64>(&value, None)?;
@@ -119,7 +119,7 @@ impl Page<'_> {
         name: &str,
         help: &str,
         values: impl IntoIterator<Item = (L, u64)>,
-    ) -> Encoded {
+    ) -> EncodeResult {
         let mut encoder = self.0.encode_descriptor(name, help, None, MetricType::Gauge)?;
         for (labels, value) in values {
             encoder.encode_family(&labels)?.encode_gauge(&value)?;
@@ -128,9 +128,9 @@ impl Page<'_> {
     }
 }
 
-impl Collector for Sources {
-    fn encode(&self, encoder: DescriptorEncoder<'_>) -> Encoded {
-        let mut page = Page(encoder);
+impl Collector for MetricSources {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> EncodeResult {
+        let mut page = MetricsWriter(encoder);
         self.node(&mut page)?;
         self.clock_offset(&mut page)?;
         self.certificates(&mut page)?;
@@ -148,7 +148,7 @@ impl Collector for Sources {
     }
 }
 
-impl Sources {
+impl MetricSources {
     /// Returns the sizes in the node's status. Cost: visits every replica, but never waits for a
     /// disk.
     pub(super) fn figures(&self) -> v1::NodeFigures {
@@ -176,7 +176,7 @@ impl Sources {
         lags.max().unwrap_or(0)
     }
 
-    fn audit(&self, page: &mut Page<'_>) -> Encoded {
+    fn audit(&self, page: &mut MetricsWriter<'_>) -> EncodeResult {
         let counts = self.audit.as_ref().map(|audit| audit.counts()).unwrap_or_default();
         page.counter("audit_records", "Records added to the audit log", counts.made)?;
         page.counter(
@@ -186,7 +186,7 @@ impl Sources {
         )
     }
 
-    fn node(&self, page: &mut Page<'_>) -> Encoded {
+    fn node(&self, page: &mut MetricsWriter<'_>) -> EncodeResult {
         let uptime = self.clock.monotonic().saturating_sub(self.started);
         page.gauge("uptime_seconds", "Time since the node started", uptime.as_secs())?;
         let versions = self.transport.versions();
@@ -229,13 +229,13 @@ impl Sources {
         Ok(())
     }
 
-    fn clock_offset(&self, page: &mut Page<'_>) -> Encoded {
+    fn clock_offset(&self, page: &mut MetricsWriter<'_>) -> EncodeResult {
         let offset_ms = self.transport.clock().skew().map_or(0, |skew| skew.offset_ms);
         let help = "Offset of the wall clock from those of the other nodes; positive if ahead";
         page.gauge_of("clock_offset_seconds", help, None, &(offset_ms as f64 / 1_000.0))
     }
 
-    fn certificates(&self, page: &mut Page<'_>) -> Encoded {
+    fn certificates(&self, page: &mut MetricsWriter<'_>) -> EncodeResult {
         let keyrings = self.encryption.keyrings();
         let now = self.clock.wall().as_secs();
         let left = self.encryption.expiries().into_iter();
@@ -252,7 +252,7 @@ impl Sources {
         )
     }
 
-    fn ranges(&self, page: &mut Page<'_>) -> Encoded {
+    fn ranges(&self, page: &mut MetricsWriter<'_>) -> EncodeResult {
         let hosted = self.registry.hosted();
         let mut roles: BTreeMap<&'static str, u64> =
             [Role::Leader, Role::Follower, Role::Candidate, Role::Learner, Role::Stopped]
@@ -313,7 +313,7 @@ impl Sources {
         page.gauges("range_revision", "Revision of the range on this node", revisions)
     }
 
-    fn moves(&self, page: &mut Page<'_>) -> Encoded {
+    fn moves(&self, page: &mut MetricsWriter<'_>) -> EncodeResult {
         let figures = self.system.moves.move_figures();
         let states = [("moving", figures.moving), ("waiting", figures.waiting)];
         let states = states.map(|(state, count)| ([("state", state)], count));
@@ -330,14 +330,14 @@ impl Sources {
         page.gauge("unrecorded_replicas", help, figures.unrecorded)
     }
 
-    fn splits(&self, page: &mut Page<'_>) -> Encoded {
+    fn splits(&self, page: &mut MetricsWriter<'_>) -> EncodeResult {
         let hosted = self.registry.hosted();
         let foreign_bytes = hosted.values().map(|hosted| hosted.foreign_bytes()).sum();
         super::splits::encode(self.system.splits.figures(), foreign_bytes, page)
     }
 
     /// Writes the limits of keyspaces, and how much of their quotas is used.
-    fn limits(&self, page: &mut Page<'_>) -> Encoded {
+    fn limits(&self, page: &mut MetricsWriter<'_>) -> EncodeResult {
         let limited = self.system.quotas.limited_keyspaces();
         let mut gauges = |name: &str, help: &str, of: fn(&Limited) -> [u64; 2]| {
             let limited = limited.iter().map(|one| (one, of(one)));
@@ -360,7 +360,7 @@ impl Sources {
         gauges("keyspace_rate_bytes", help, |one| [one.limits.bytes_per_second; 2])
     }
 
-    fn journal(&self, page: &mut Page<'_>) -> Encoded {
+    fn journal(&self, page: &mut MetricsWriter<'_>) -> EncodeResult {
         let journal = self.registry.journal();
         let stats = journal.stats();
         page.gauge("journal_usage_bytes", "Size of the journal segments in use", journal.usage())?;
@@ -418,7 +418,7 @@ impl Sources {
         )
     }
 
-    fn engines(&self, page: &mut Page<'_>) -> Encoded {
+    fn engines(&self, page: &mut MetricsWriter<'_>) -> EncodeResult {
         let memory = self.registry.memory().stats();
         page.gauge("memtable_bytes", "Memory used by all memtables", memory.memtable_bytes)?;
         page.gauge(

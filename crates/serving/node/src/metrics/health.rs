@@ -7,16 +7,15 @@
 //! * A *part* is one range's share of a two-phase commit. It *claims* (locks) its keys until it
 //!   learns the *decision*, which is whether the transaction has committed.
 //! * A *recovery* rebuilds the ranges that have lost their majority.
-//! * `Page` is the Prometheus text that is being written.
 
 use holdfast_cluster::{Health, RangeView};
 use holdfast_health::{RangeMargin, can_commit};
 use holdfast_model::NodeId;
 
-use super::collect::{Encoded, Page};
+use super::collect::{EncodeResult, MetricsWriter};
 
 /// Writes the health of the cluster as the node `own` sees it.
-pub(super) fn encode(health: &Health, own: NodeId, page: &mut Page<'_>) -> Encoded {
+pub(super) fn encode(health: &Health, own: NodeId, page: &mut MetricsWriter<'_>) -> EncodeResult {
     let is_ready = health.readiness().is_ok();
     page.gauge("ready", "1 while the node passes its readiness check", is_ready.into())?;
     let unreachable = health.unreachable().into_iter().map(|node| ([("node", node.0)], 1));

@@ -1,7 +1,7 @@
 //! The metrics of each keyspace: its requests, size and watches. A keyspace has at most 32 time
 //! series, and 2 if it is unused.
 //!
-//! [`Sources`] has the node's components, and [`Page`] is the response to a scrape.
+//! [`MetricSources`] has the node's components.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -12,12 +12,12 @@ use holdfast_model::ClusterMap;
 use prometheus_client::encoding::NoLabelSet;
 use prometheus_client::metrics::MetricType;
 
-use super::collect::{Encoded, Page, Sources};
+use super::collect::{EncodeResult, MetricSources, MetricsWriter};
 
 /// The number of neighboring buckets that are reported as one, to limit the number of series.
 const BUCKETS_JOINED: usize = 3;
 
-pub(super) fn encode(sources: &Sources, page: &mut Page<'_>) -> Encoded {
+pub(super) fn encode(sources: &MetricSources, page: &mut MetricsWriter<'_>) -> EncodeResult {
     let map = sources.map.load();
     requests(sources, &map, page)?;
     let labeled = || map.keyspaces.values().map(|one| ([("keyspace", one.name.as_str())], one.id));
@@ -32,7 +32,11 @@ pub(super) fn encode(sources: &Sources, page: &mut Page<'_>) -> Encoded {
     page.gauges("keyspace_stored_bytes", "Size of the keyspace's replicas on this node", sizes)
 }
 
-fn requests(sources: &Sources, map: &ClusterMap, page: &mut Page<'_>) -> Encoded {
+fn requests(
+    sources: &MetricSources,
+    map: &ClusterMap,
+    page: &mut MetricsWriter<'_>,
+) -> EncodeResult {
     let mut used = Vec::new();
     for keyspace in map.keyspaces.values() {
         let Some(activity) = sources.activities.get(keyspace.id) else { continue };

@@ -9,11 +9,11 @@ use holdfast_model::ClusterMap;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
-use super::collect::Page;
+use super::collect::MetricsWriter;
 
 /// The counters. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Limited(Arc<Mutex<Counts>>);
+pub(super) struct LimitCounters(Arc<Mutex<Counts>>);
 
 #[derive(Debug, Default)]
 struct Counts {
@@ -23,7 +23,7 @@ struct Counts {
     refused: BTreeMap<(String, &'static str), u64>,
 }
 
-impl Limited {
+impl LimitCounters {
     /// Counts operations that were served.
     pub fn serve(&self, keyspace: &str, operations: u64, bytes: u64) {
         let mut counts = self.0.lock();
@@ -49,9 +49,9 @@ impl Limited {
     }
 }
 
-impl Collector for Limited {
+impl Collector for LimitCounters {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let mut page = Page(encoder);
+        let mut page = MetricsWriter(encoder);
         let counts = self.0.lock();
         let served = || counts.served.iter().map(|(name, of)| ([("keyspace", name.as_str())], of));
         let help = "Operations served by this node in a keyspace with a rate limit";

@@ -33,10 +33,10 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 use tonic::Code;
 
-use limited::Limited;
-use transactions::Transactions;
+use limited::LimitCounters;
+use transactions::TransactionMetrics;
 
-pub use collect::Sources;
+pub use collect::MetricSources;
 
 /// Upper bound of the first bucket of request latencies.
 const BUCKET_SECONDS_MIN: f64 = 0.000_05;
@@ -70,10 +70,10 @@ pub struct Metrics {
     errors: Family<ErrorLabels, Counter>,
     watches: Gauge,
     /// Counters of the keyspaces that have a quota or a rate limit.
-    limited: Limited,
-    transactions: Transactions,
+    limited: LimitCounters,
+    transactions: TransactionMetrics,
     /// The components that are read at each scrape.
-    sources: Sources,
+    sources: MetricSources,
     /// The latencies of all reads, and of all writes, for the node's status.
     reads: monitoring::Histogram,
     writes: monitoring::Histogram,
@@ -123,7 +123,7 @@ fn errors_from_zero() -> Family<ErrorLabels, Counter> {
 
 impl Metrics {
     /// Creates a registry that reads `sources` for each scrape.
-    pub fn new(sources: Sources) -> Arc<Self> {
+    pub fn new(sources: MetricSources) -> Arc<Self> {
         let mut registry = Registry::with_prefix("holdfast");
         let family =
             Family::<RequestLabels, Histogram, fn() -> Histogram>::new_with_constructor(histogram);
@@ -151,9 +151,9 @@ impl Metrics {
         registry.register("request_errors", "Requests that failed with an error", errors.clone());
         let watches = Gauge::default();
         registry.register("open_watches", "Open client watches", watches.clone());
-        let limited = Limited::default();
+        let limited = LimitCounters::default();
         registry.register_collector(Box::new(limited.clone()));
-        let transactions = Transactions::register(&mut registry);
+        let transactions = TransactionMetrics::register(&mut registry);
         let build = vec![("version", VERSION.to_owned()), ("format_version", NEWEST.to_string())];
         registry.register("build", "Version of the running binary", Info::new(build));
         registry.register_collector(Box::new(sources.clone()));
@@ -213,7 +213,7 @@ impl Metrics {
         &self,
         is_private: impl Fn(&KeyspaceDescriptor) -> bool,
     ) -> Result<String, fmt::Error> {
-        Ok(tenants::withhold(&self.render()?, &self.sources.map.load(), &is_private))
+        Ok(tenants::hide_tenants(&self.render()?, &self.sources.map.load(), &is_private))
     }
 }
 

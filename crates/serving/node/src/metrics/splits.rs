@@ -4,15 +4,19 @@
 //! halves, and *void* if it was given up before it took effect.
 //!
 //! A split is *requested* by an operator, *planned* once it has begun, and *waiting* while it
-//! cannot begin or continue. `Page` is the response to a Prometheus scrape.
+//! cannot begin or continue.
 
 use holdfast_cluster::SplitFigures;
 
-use super::collect::{Encoded, Page};
+use super::collect::{EncodeResult, MetricsWriter};
 
 /// Writes the splits that concern this node. `foreign_bytes` is the total size of the files that
 /// its replicas must rewrite, because they contain keys of the other half of a split.
-pub(super) fn encode(figures: SplitFigures, foreign_bytes: u64, page: &mut Page<'_>) -> Encoded {
+pub(super) fn encode(
+    figures: SplitFigures,
+    foreign_bytes: u64,
+    page: &mut MetricsWriter<'_>,
+) -> EncodeResult {
     let SplitFigures { requested, planned, waiting, published_total, void_total } = figures;
     let states = [("requested", requested), ("splitting", planned), ("waiting", waiting)];
     let states = states.map(|(state, count)| ([("state", state)], count));

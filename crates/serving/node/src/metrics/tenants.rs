@@ -4,13 +4,13 @@
 
 use holdfast_model::{ClusterMap, KeyspaceDescriptor, RangeId};
 
-use super::collect::{Encoded, Page, Sources};
+use super::collect::{EncodeResult, MetricSources, MetricsWriter};
 
 /// The line that says that a page is complete, and its replacement if series were withheld.
 const COMPLETE: &str = "holdfast_tenants_hidden 0";
 const INCOMPLETE: &str = "holdfast_tenants_hidden 1";
 
-pub(super) fn encode(sources: &Sources, page: &mut Page<'_>) -> Encoded {
+pub(super) fn encode(sources: &MetricSources, page: &mut MetricsWriter<'_>) -> EncodeResult {
     page.gauge("tenants_hidden", "1 if this scrape lacks the credentials to see tenants", 0)?;
     let usage = sources.system.users.roles().tenants().usage();
     let tenants = || usage.iter().map(|tenant| ([("keyspace", &*tenant.name)], tenant));
@@ -28,7 +28,7 @@ pub(super) fn encode(sources: &Sources, page: &mut Page<'_>) -> Encoded {
 
 /// Returns `page` without the series of private keyspaces and their ranges. It filters by label, so
 /// that no metric can be overlooked. A keyspace or range that `map` lacks counts as private.
-pub(super) fn withhold(
+pub(super) fn hide_tenants(
     page: &str,
     map: &ClusterMap,
     is_private: &dyn Fn(&KeyspaceDescriptor) -> bool,

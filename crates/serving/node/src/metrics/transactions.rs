@@ -11,7 +11,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
 /// The counts of [`TxnEvent`]s.
-pub(super) struct Transactions {
+pub(super) struct TransactionMetrics {
     committed: Counter,
     conflicts: Counter,
     aborted: Counter,
@@ -20,7 +20,7 @@ pub(super) struct Transactions {
     waits: Histogram,
 }
 
-impl Transactions {
+impl TransactionMetrics {
     /// Adds the metrics to `registry`, with every series at zero.
     pub fn register(registry: &mut Registry) -> Self {
         let attempts = Family::<_, Counter>::default();

@@ -11,22 +11,22 @@
 #[derive(Debug)]
 pub(super) struct Addresses {
     /// The address in the cluster map.
-    mapped: String,
+    from_map: String,
     /// The latest address that was reported for it; empty if there is none.
     reported: String,
-    /// Whether the next handshake tries `reported` instead of `mapped`.
+    /// Whether the next handshake tries `reported` instead of `from_map`.
     is_reported_next: bool,
     /// The address of the last successful handshake.
     confirmed: String,
 }
 
 impl Addresses {
-    /// Starts with the address in the map. `met` is the stored address of the peer's last known
+    /// Starts with the address in the map. `last_known` is the stored address of the peer's last
     /// run.
-    pub(super) fn new(mapped: &str, met: Option<String>) -> Self {
-        let confirmed = met.clone().unwrap_or_else(|| mapped.to_owned());
-        let reported = met.unwrap_or_default();
-        Self { mapped: mapped.to_owned(), reported, is_reported_next: false, confirmed }
+    pub(super) fn new(from_map: &str, last_known: Option<String>) -> Self {
+        let confirmed = last_known.clone().unwrap_or_else(|| from_map.to_owned());
+        let reported = last_known.unwrap_or_default();
+        Self { from_map: from_map.to_owned(), reported, is_reported_next: false, confirmed }
     }
 
     /// Returns the address of the last successful handshake.
@@ -41,13 +41,13 @@ impl Addresses {
 
     /// Returns the address for the next handshake.
     pub(super) fn current(&self) -> &str {
-        if self.is_reported_next { &self.reported } else { &self.mapped }
+        if self.is_reported_next { &self.reported } else { &self.from_map }
     }
 
     /// Sets the address from the map. If it has changed, it is tried next.
-    pub(super) fn set_mapped(&mut self, address: &str) {
-        if self.mapped != address {
-            address.clone_into(&mut self.mapped);
+    pub(super) fn set_from_map(&mut self, address: &str) {
+        if self.from_map != address {
+            address.clone_into(&mut self.from_map);
             self.is_reported_next = false;
         }
     }
@@ -78,12 +78,12 @@ mod tests {
         assert_eq!(addresses.current(), "a");
         addresses.fail();
         assert_eq!(addresses.current(), "b");
-        addresses.set_mapped("a");
+        addresses.set_from_map("a");
         assert_eq!(addresses.current(), "b", "the map says nothing new");
         addresses.fail();
         assert_eq!(addresses.current(), "a");
         addresses.fail();
-        addresses.set_mapped("c");
+        addresses.set_from_map("c");
         assert_eq!(addresses.current(), "c");
     }
 

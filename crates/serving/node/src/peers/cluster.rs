@@ -4,10 +4,7 @@
 //! A method that returns [`PendingResponse`] fails at once if the request cannot be sent. Otherwise
 //! it returns the future of the response.
 //!
-//! Most methods delegate to the inherent method of [`Transport`] with the same name. A peer is
-//! *away* once it has been unreachable for some seconds, and its `silence` is that time. [`Room`]
-//! is its level of free disk space. [`Reach`] lists the nodes that each node cannot reach, and
-//! [`Delays`] are a node's disk and network latencies. *Slots* are permits for snapshot transfers.
+//! Most methods delegate to the inherent method of [`Transport`] with the same name.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -43,6 +40,7 @@ impl OtherNodes for Transport {
         self.clock().agreed()
     }
 
+    /// The peers that are reachable now.
     fn connected(&self) -> Vec<NodeId> {
         self.connected()
     }
@@ -51,16 +49,18 @@ impl OtherNodes for Transport {
         self.is_connected(node)
     }
 
+    /// Whether `node` has been unreachable for some seconds, and so is not just briefly slow.
     fn is_away(&self, node: NodeId) -> bool {
         self.is_away(node)
     }
 
-    fn silence(&self, node: NodeId) -> Option<Duration> {
-        self.silence(node)
+    /// The time for which `node` has been unreachable; `None` if it is reachable or unknown.
+    fn unreachable_for(&self, node: NodeId) -> Option<Duration> {
+        self.unreachable_for(node)
     }
 
     /// The time since `node` last responded or was accepted, at most since this node started.
-    /// Unlike `silence`, it also covers nodes that the cluster map lacks.
+    /// Unlike `unreachable_for`, it also covers nodes that the cluster map lacks.
     fn unheard_for(&self, node: NodeId) -> Duration {
         self.unheard_for(node)
     }
@@ -90,8 +90,10 @@ impl OtherNodes for Transport {
         self.lacks_inodes(node)
     }
 
-    fn room(&self, node: NodeId) -> Room {
-        self.room(node)
+    /// The free disk space of `node` as one of three levels (enough, scarce, none), as last
+    /// reported.
+    fn space_level(&self, node: NodeId) -> Room {
+        self.space_level(node)
     }
 
     /// Whether the disk of `node` hangs or its logs make no progress, as last reported.
@@ -104,14 +106,17 @@ impl OtherNodes for Transport {
         self.do_flushes_fail(node)
     }
 
+    /// The nodes that this one cannot reach, and those that each peer reports as unreachable.
     fn reach(&self) -> Reach {
         self.reach()
     }
 
+    /// The recent round-trip times to each peer.
     fn round_trips(&self) -> Vec<RoundTrip> {
         self.round_trips()
     }
 
+    /// The disk and network latencies that each peer has last published.
     fn delays(&self) -> BTreeMap<NodeId, Delays> {
         self.delays()
     }
@@ -151,8 +156,8 @@ impl OtherNodes for Transport {
     }
 
     /// Returns the revision of each reachable peer's cluster map, with the peer's address.
-    fn maps(&self) -> Vec<(u64, String)> {
-        self.maps()
+    fn map_revisions(&self) -> Vec<(u64, String)> {
+        self.map_revisions()
     }
 
     fn read_map(&self, address: &str, request: ReadMapRequest) -> PendingResponse<MapResponse> {
@@ -161,7 +166,7 @@ impl OtherNodes for Transport {
     }
 
     /// Asks the node at `address` to take part in bootstrapping a cluster.
-    fn found(&self, address: &str, request: FoundRequest) -> PendingResponse<FoundResponse> {
+    fn bootstrap(&self, address: &str, request: FoundRequest) -> PendingResponse<FoundResponse> {
         let mut client = self.dial(address)?;
         Ok(Box::pin(async move { into_body(client.found(request).await) }))
     }
@@ -179,21 +184,22 @@ impl OtherNodes for Transport {
     fn report(&self, node: NodeId, request: ReportRequest) -> PendingResponse<NodeReport> {
         let peer = self.inner.node(node).map_err(|error| error.to_string())?;
         let address = peer.address();
-        let mut silences = peer.silences.subscribe();
+        let mut outages = peer.outages.subscribe();
         // The client leaves the cache during the request, so that it is not reused if that fails.
-        let cached = self.inner.reports.lock().remove(&node).filter(|(known, _)| *known == address);
+        let cached =
+            self.inner.report_clients.lock().remove(&node).filter(|(known, _)| *known == address);
         let mut client = match cached {
             Some((_, client)) => client,
-            None => self.inner.dial_promptly(&address)?,
+            None => self.inner.dial_fail_fast(&address)?,
         };
         let inner = self.inner.clone();
         Ok(Box::pin(async move {
             let report = tokio::select! {
                 biased;
                 response = client.report(request) => into_body(response)?,
-                _ = silences.changed() => return Err("the node has stopped responding".into()),
+                _ = outages.changed() => return Err("the node has stopped responding".into()),
             };
-            inner.reports.lock().insert(node, (address, client));
+            inner.report_clients.lock().insert(node, (address, client));
             Ok(report)
         }))
     }
@@ -208,8 +214,9 @@ impl OtherNodes for Transport {
         self.send_cut_step(node, request)
     }
 
+    /// Closes the connections that `report` keeps for reuse.
     fn end_reports(&self) {
-        self.inner.reports.lock().clear();
+        self.inner.report_clients.lock().clear();
     }
 
     fn digest(&self, node: NodeId, request: DigestRequest) -> Result<Digests, String> {
@@ -242,6 +249,7 @@ impl OtherNodes for Transport {
         Ok(Box::pin(async move { into_body(client.transfer_leadership(request).await) }))
     }
 
+    /// Records that this binary is too old for the cluster, and why.
     fn outdated(&self, problem: String) {
         self.outdated(problem);
     }

@@ -3,7 +3,8 @@
 //!
 //! A stream carries single requests (votes, heartbeats, forwarded client operations) and
 //! *sessions*. A session is the ordered sequence of append requests from one leader to one
-//! follower. [`Conn`] queues messages for the [`Outbox`], which packs them into frames.
+//! follower. [`PeerStream`] queues messages for the [`Outbox`], which packs them into *frames*, the
+//! gRPC messages of the stream. A message that is too large for a frame travels in *pieces*.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -23,11 +24,11 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::credits::{Credits, SESSION_CREDITS};
 use super::outbox::{
-    Envelope, HeartbeatBatch, Item, OUTBOX_ITEMS_MAX, Outbox, OutboxOptions, SessionOut,
+    Envelope, HeartbeatBatch, OUTBOX_ITEMS_MAX, Outbox, OutboxItem, OutboxOptions, SessionSender,
     message_bytes,
 };
-use super::pieces::Assembly;
-use super::window::Window;
+use super::pieces::Reassembler;
+use super::window::CongestionWindow;
 
 /// Limit on the bytes of forwarded operations in a stream's queue. More would only add latency.
 const FORWARD_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -40,18 +41,18 @@ type SessionKey = (RangeId, ReplicaId, ReplicaId);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Urgency {
     /// Goes out at once.
-    Now,
+    Immediate,
     /// May wait for other heartbeats.
     Batched,
 }
 
 /// One stream that is open or opening. When it breaks, all its requests and sessions fail.
 #[derive(Debug)]
-pub(super) struct Conn {
+pub(super) struct PeerStream {
     /// The kind of traffic: control, replication, forwarded commands or forwarded reads.
     class: Class,
     /// The queue of the outbox.
-    items: mpsc::Sender<Item>,
+    items: mpsc::Sender<OutboxItem>,
     heartbeats: HeartbeatBatch,
     next_id: AtomicU64,
     /// Bytes of forwarded operations that wait to be sent.
@@ -59,11 +60,11 @@ pub(super) struct Conn {
     /// Bytes of unacknowledged requests, summed over all sessions.
     session_bytes: Arc<AtomicUsize>,
     /// The congestion window, which limits the bytes in flight.
-    window: Arc<Window>,
+    window: Arc<CongestionWindow>,
     // Reassembles a large response from its pieces. Only the reader of the stream locks it.
-    pieces: Mutex<Assembly>,
+    pieces: Mutex<Reassembler>,
     // At most two tasks contend (a caller and the reader of the stream), for one map operation.
-    waiting: Mutex<InFlight>,
+    in_flight: Mutex<InFlight>,
 }
 
 #[derive(Debug, Default)]
@@ -71,14 +72,14 @@ struct InFlight {
     /// The error with which the stream has broken, if it has.
     broken: Option<PeerError>,
     requests: BTreeMap<u64, oneshot::Sender<Reply>>,
-    sessions: BTreeMap<u64, SessionIn>,
+    sessions: BTreeMap<u64, SessionReceiver>,
     /// The ID of the current session between each pair of replicas.
     by_key: BTreeMap<SessionKey, u64>,
 }
 
 /// The half of a session that receives its responses.
 #[derive(Debug)]
-struct SessionIn {
+struct SessionReceiver {
     key: SessionKey,
     responses: mpsc::Sender<Result<AppendResponse, PeerError>>,
     /// Flow control: each request takes a credit, and its response returns it.
@@ -86,7 +87,7 @@ struct SessionIn {
 }
 
 impl InFlight {
-    fn remove_session(&mut self, id: u64) -> Option<SessionIn> {
+    fn remove_session(&mut self, id: u64) -> Option<SessionReceiver> {
         let session = self.sessions.remove(&id)?;
         if self.by_key.get(&session.key) == Some(&id) {
             self.by_key.remove(&session.key);
@@ -99,17 +100,18 @@ impl InFlight {
 /// Unregisters a request when its caller drops it. A read is also cancelled at the peer.
 #[derive(Debug)]
 struct RequestGuard {
-    conn: Arc<Conn>,
+    conn: Arc<PeerStream>,
     id: u64,
 }
 
 impl Drop for RequestGuard {
     fn drop(&mut self) {
-        let is_in_flight = self.conn.waiting.lock().requests.remove(&self.id).is_some();
+        let is_in_flight = self.conn.in_flight.lock().requests.remove(&self.id).is_some();
         if is_in_flight && self.conn.class == Class::Read {
             let body = Some(Body::SessionEnd(SessionEnd::default()));
             // If the outbox is full, the read stops at its deadline.
-            self.conn.enqueue(Message { id: self.id, body, ..Message::default() }, Urgency::Now);
+            self.conn
+                .enqueue(Message { id: self.id, body, ..Message::default() }, Urgency::Immediate);
         }
     }
 }
@@ -133,7 +135,7 @@ impl PendingResponse {
     }
 }
 
-impl Conn {
+impl PeerStream {
     /// Creates a connection and the outbox that sends its frames. `hello` is the stream's first
     /// message.
     pub(super) fn new(
@@ -144,7 +146,7 @@ impl Conn {
         let (items, receiver) = mpsc::channel(OUTBOX_ITEMS_MAX);
         let heartbeats = HeartbeatBatch::default();
         let class = hello.class();
-        let window = Arc::new(Window::new(clock));
+        let window = Arc::new(CongestionWindow::new(clock));
         let outbox = Outbox::new(receiver, heartbeats.clone(), hello, window.clone(), options);
         let conn = Self {
             class,
@@ -155,7 +157,7 @@ impl Conn {
             session_bytes: Arc::default(),
             window,
             pieces: Mutex::default(),
-            waiting: Mutex::new(InFlight::default()),
+            in_flight: Mutex::new(InFlight::default()),
         };
         (Arc::new(conn), outbox)
     }
@@ -181,19 +183,19 @@ impl Conn {
         let envelope = self.envelope(to);
         let id = envelope.id;
         let key = (to.range, to.from, to.to);
-        let mut waiting = self.waiting.lock();
-        if let Some(error) = &waiting.broken {
+        let mut in_flight = self.in_flight.lock();
+        if let Some(error) = &in_flight.broken {
             return Err(error.clone());
         }
-        let out = SessionOut::new(envelope, requests, credits.clone(), self.window.clone());
-        if self.items.try_send(Item::Session(out)).is_err() {
+        let out = SessionSender::new(envelope, requests, credits.clone(), self.window.clone());
+        if self.items.try_send(OutboxItem::Session(out)).is_err() {
             return Err(PeerError::Unreachable("the stream is overloaded".into()));
         }
-        if let Some(old) = waiting.by_key.insert(key, id) {
-            waiting.remove_session(old);
-            waiting.by_key.insert(key, id);
+        if let Some(old) = in_flight.by_key.insert(key, id) {
+            in_flight.remove_session(old);
+            in_flight.by_key.insert(key, id);
         }
-        waiting.sessions.insert(id, SessionIn { key, responses, credits });
+        in_flight.sessions.insert(id, SessionReceiver { key, responses, credits });
         Ok(Session { requests: requests_in, responses: responses_out })
     }
 
@@ -226,9 +228,10 @@ impl Conn {
         let body = Some(Body::Forward(Box::new(request)));
         let message = Message { range_id, id, body, ..Message::default() };
         let pending = self.register(id)?;
-        let waiting = Forward::new(self, message, limit);
+        let queued = QueuedForward::new(self, message, limit);
         let waiting_bytes = self.forward_bytes.load(Ordering::Relaxed);
-        if waiting_bytes > FORWARD_BYTES_MAX || self.items.try_send(Item::Forward(waiting)).is_err()
+        if waiting_bytes > FORWARD_BYTES_MAX
+            || self.items.try_send(OutboxItem::Forward(queued)).is_err()
         {
             return Err(PeerError::Unreachable("the stream is overloaded".into()));
         }
@@ -251,18 +254,18 @@ impl Conn {
     fn register(self: &Arc<Self>, id: u64) -> Result<PendingResponse, PeerError> {
         let (sender, reply) = oneshot::channel();
         {
-            let mut waiting = self.waiting.lock();
-            if let Some(error) = waiting.broken.clone() {
+            let mut in_flight = self.in_flight.lock();
+            if let Some(error) = in_flight.broken.clone() {
                 return Err(error);
             }
-            waiting.requests.insert(id, sender);
+            in_flight.requests.insert(id, sender);
         }
         Ok(PendingResponse { reply, _guard: RequestGuard { conn: self.clone(), id } })
     }
 
     fn enqueue(&self, message: Message, urgency: Urgency) -> bool {
-        if urgency == Urgency::Now {
-            return self.items.try_send(Item::Message(message)).is_ok();
+        if urgency == Urgency::Immediate {
+            return self.items.try_send(OutboxItem::Message(message)).is_ok();
         }
         let mut heartbeats = self.heartbeats.lock();
         if heartbeats.len() >= OUTBOX_ITEMS_MAX {
@@ -270,11 +273,11 @@ impl Conn {
         }
         heartbeats.push(message);
         // Only the first one needs to start the timer; the others travel with it.
-        heartbeats.len() > 1 || self.items.try_send(Item::HeartbeatBatch).is_ok()
+        heartbeats.len() > 1 || self.items.try_send(OutboxItem::HeartbeatBatch).is_ok()
     }
 
     /// Processes a frame: delivers its responses, and records the bytes that it acknowledges.
-    pub(super) fn take(&self, frame: Frame) {
+    pub(super) fn handle_frame(&self, frame: Frame) {
         if let Some(hello) = frame.hello {
             self.window.set_acknowledging(hello.reads_pieces);
         }
@@ -290,7 +293,7 @@ impl Conn {
         match body {
             Body::AppendResponse(response) => self.deliver_append(message.id, response),
             Body::SessionEnded(end) => {
-                let session = self.waiting.lock().remove_session(message.id);
+                let session = self.in_flight.lock().remove_session(message.id);
                 if let Some(session) = session.filter(|_| !end.reason.is_empty()) {
                     // A full channel means that the replica has not even read the earlier
                     // responses.
@@ -309,43 +312,43 @@ impl Conn {
     }
 
     fn complete(&self, id: u64, reply: Reply) {
-        if let Some(caller) = self.waiting.lock().requests.remove(&id) {
+        if let Some(caller) = self.in_flight.lock().requests.remove(&id) {
             // The caller may have gone at this moment.
             let _ = caller.send(reply);
         }
     }
 
     fn deliver_append(&self, id: u64, response: AppendResponse) {
-        let mut waiting = self.waiting.lock();
-        let Some(session) = waiting.sessions.get(&id) else { return };
+        let mut in_flight = self.in_flight.lock();
+        let Some(session) = in_flight.sessions.get(&id) else { return };
         if session.responses.try_send(Ok(response)).is_ok() {
             session.credits.release();
         } else {
             // The replica has dropped the session or does not read it, so the session ends.
-            waiting.remove_session(id);
+            in_flight.remove_session(id);
         }
     }
 
     /// Closes the sessions of the ranges that `is_chosen`; their replicas open new ones.
     pub(super) fn close_sessions(&self, is_chosen: impl Fn(RangeId) -> bool) {
-        let mut waiting = self.waiting.lock();
-        let chosen = waiting.sessions.iter().filter(|(_, session)| is_chosen(session.key.0));
+        let mut in_flight = self.in_flight.lock();
+        let chosen = in_flight.sessions.iter().filter(|(_, session)| is_chosen(session.key.0));
         let ids: Vec<u64> = chosen.map(|(id, _)| *id).collect();
         for id in ids {
-            waiting.remove_session(id);
+            in_flight.remove_session(id);
         }
     }
 
     /// Returns once the stream has had no request and no session for one `period`. It accepts none
     /// from then on, so closing it leaves no outcome unknown.
-    pub(super) async fn retire_when_unused(&self, period: Duration) {
+    pub(super) async fn close_when_idle(&self, period: Duration) {
         loop {
             let next_id = self.next_id.load(Ordering::Relaxed);
             holdfast_runtime::sleep(period).await;
-            let mut waiting = self.waiting.lock();
-            let is_idle = waiting.requests.is_empty() && waiting.sessions.is_empty();
+            let mut in_flight = self.in_flight.lock();
+            let is_idle = in_flight.requests.is_empty() && in_flight.sessions.is_empty();
             if is_idle && next_id == self.next_id.load(Ordering::Relaxed) {
-                waiting.broken = Some(PeerError::Broken("the stream was closed".into()));
+                in_flight.broken = Some(PeerError::Broken("the stream was closed".into()));
                 return;
             }
         }
@@ -354,11 +357,11 @@ impl Conn {
     /// Fails all current and future requests and sessions with `error`, because the stream is gone.
     pub(super) fn fail(&self, error: &PeerError) {
         let broken = InFlight { broken: Some(error.clone()), ..InFlight::default() };
-        let mut waiting = std::mem::replace(&mut *self.waiting.lock(), broken);
-        for (_, caller) in std::mem::take(&mut waiting.requests) {
+        let mut in_flight = std::mem::replace(&mut *self.in_flight.lock(), broken);
+        for (_, caller) in std::mem::take(&mut in_flight.requests) {
             let _ = caller.send(Err(error.clone()));
         }
-        for (_, session) in std::mem::take(&mut waiting.sessions) {
+        for (_, session) in std::mem::take(&mut in_flight.sessions) {
             session.credits.cancel();
             let _ = session.responses.try_send(Err(error.clone()));
         }
@@ -367,16 +370,16 @@ impl Conn {
 
 /// A client's operation that waits to be sent.
 #[derive(Debug)]
-pub(super) struct Forward {
-    conn: Weak<Conn>,
+pub(super) struct QueuedForward {
+    conn: Weak<PeerStream>,
     message: Message,
     bytes: usize,
     limit: Duration,
     deadline: Deadline,
 }
 
-impl Forward {
-    fn new(conn: &Arc<Conn>, message: Message, limit: Duration) -> Self {
+impl QueuedForward {
+    fn new(conn: &Arc<PeerStream>, message: Message, limit: Duration) -> Self {
         let bytes = message_bytes(&message);
         conn.forward_bytes.fetch_add(bytes, Ordering::Relaxed);
         let deadline = Deadline::after(limit);
@@ -390,7 +393,7 @@ impl Forward {
     pub(super) fn dequeue(mut self) -> Option<Message> {
         let conn = self.conn.upgrade()?;
         let id = self.message.id;
-        if !conn.waiting.lock().requests.contains_key(&id) {
+        if !conn.in_flight.lock().requests.contains_key(&id) {
             return None;
         }
         let left = self.deadline.remaining();
@@ -408,7 +411,7 @@ impl Forward {
     }
 }
 
-impl Drop for Forward {
+impl Drop for QueuedForward {
     fn drop(&mut self) {
         if let Some(conn) = self.conn.upgrade() {
             conn.forward_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
@@ -425,7 +428,7 @@ mod tests {
     use holdfast_wire::peer::v1::{Frame, Refusal, VoteRequest, VoteResponse};
 
     use super::*;
-    use crate::peers::cadence::Cadence;
+    use crate::peers::ticker::AlignedTicker;
 
     fn address() -> PeerAddress {
         PeerAddress {
@@ -437,15 +440,15 @@ mod tests {
         }
     }
 
-    async fn conn() -> (Arc<Conn>, Outbox) {
+    async fn conn() -> (Arc<PeerStream>, Outbox) {
         let options = OutboxOptions {
             heartbeat_batch: Duration::from_millis(20),
-            ping: Cadence::new(Duration::from_secs(3600)),
+            ping: AlignedTicker::new(Duration::from_secs(3600)),
         };
         let clock = Arc::new(SimClock::new(SimTime::new()));
-        let (conn, mut outbox) = Conn::new(Hello::default(), options, clock);
+        let (conn, mut outbox) = PeerStream::new(Hello::default(), options, clock);
         outbox.next().await.unwrap();
-        conn.take(Frame { hello: Some(Box::default()), ..Frame::default() });
+        conn.handle_frame(Frame { hello: Some(Box::default()), ..Frame::default() });
         (conn, outbox)
     }
 
@@ -455,8 +458,8 @@ mod tests {
     async fn a_call_gets_the_answer_with_its_own_number() {
         let (conn, mut outbox) = conn().await;
         let vote = || Body::Vote(VoteRequest::default());
-        let first = conn.call(&address(), vote(), Urgency::Now, LIMIT);
-        let second = conn.call(&address(), vote(), Urgency::Now, LIMIT);
+        let first = conn.call(&address(), vote(), Urgency::Immediate, LIMIT);
+        let second = conn.call(&address(), vote(), Urgency::Immediate, LIMIT);
         let sent = outbox.next().await.unwrap().messages;
         for (i, message) in sent.into_iter().enumerate() {
             let granted = i == 1;
@@ -472,9 +475,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_call_without_an_answer_times_out_and_is_forgotten() {
         let (conn, _outbox) = conn().await;
-        let call = conn.call(&address(), Body::Vote(VoteRequest::default()), Urgency::Now, LIMIT);
+        let call =
+            conn.call(&address(), Body::Vote(VoteRequest::default()), Urgency::Immediate, LIMIT);
         assert_eq!(call.await, Err(PeerError::Timeout));
-        assert!(conn.waiting.lock().requests.is_empty());
+        assert!(conn.in_flight.lock().requests.is_empty());
     }
 
     fn operation(bytes: usize) -> ForwardRequest {
@@ -540,7 +544,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_refusal_reaches_the_caller_with_its_reason() {
         let (conn, mut outbox) = conn().await;
-        let call = conn.call(&address(), Body::Vote(VoteRequest::default()), Urgency::Now, LIMIT);
+        let call =
+            conn.call(&address(), Body::Vote(VoteRequest::default()), Urgency::Immediate, LIMIT);
         let message = outbox.next().await.unwrap().messages.remove(0);
         let refusal = Refusal { reason: "stopping".into(), unknown_replica: false };
         conn.deliver(Message { body: Some(Body::Refusal(refusal)), ..message });
@@ -551,7 +556,8 @@ mod tests {
     async fn a_broken_stream_fails_everything_that_waits_and_all_that_follows() {
         let (conn, _outbox) = conn().await;
         let mut session = conn.open_session(&address()).unwrap();
-        let call = conn.call(&address(), Body::Vote(VoteRequest::default()), Urgency::Now, LIMIT);
+        let call =
+            conn.call(&address(), Body::Vote(VoteRequest::default()), Urgency::Immediate, LIMIT);
         let error = PeerError::Broken("reset".into());
         conn.fail(&error);
         assert_eq!(call.await, Err(error.clone()));

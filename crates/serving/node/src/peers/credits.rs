@@ -48,13 +48,13 @@ impl InFlight {
     }
 }
 
-/// The sender's next step.
+/// Whether a session may send.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Grant {
+pub(super) enum CreditState {
     /// One more request may be sent.
-    Go,
+    Available,
     /// The session was replaced or its receiver is gone: end it.
-    End,
+    Cancelled,
 }
 
 impl Credits {
@@ -70,28 +70,28 @@ impl Credits {
     }
 
     /// Waits until a request may be sent; does not take the credit.
-    pub(super) fn poll_ready(&self, context: &mut Context<'_>) -> Poll<Grant> {
-        if let Some(grant) = self.grant() {
-            return Poll::Ready(grant);
+    pub(super) fn poll_ready(&self, context: &mut Context<'_>) -> Poll<CreditState> {
+        if let Some(state) = self.state() {
+            return Poll::Ready(state);
         }
         self.waker.register(context.waker());
         // A credit may have come back between the check and the registration.
-        self.grant().map_or(Poll::Pending, Poll::Ready)
+        self.state().map_or(Poll::Pending, Poll::Ready)
     }
 
-    fn grant(&self) -> Option<Grant> {
+    fn state(&self) -> Option<CreditState> {
         if self.is_cancelled() {
-            return Some(Grant::End);
+            return Some(CreditState::Cancelled);
         }
         let stream_bytes = self.stream_bytes.load(Ordering::Relaxed);
-        self.in_flight.lock().has_credit(stream_bytes).then_some(Grant::Go)
+        self.in_flight.lock().has_credit(stream_bytes).then_some(CreditState::Available)
     }
 
-    /// Takes credit for a request of `bytes`. Call it only after [`Grant::Go`]: since only one task
-    /// takes credit, the grant still holds.
+    /// Takes credit for a request of `bytes`. Call it only after [`CreditState::Available`]: since
+    /// only one task takes credit, it is still available.
     pub(super) fn take(&self, bytes: usize) {
         let mut in_flight = self.in_flight.lock();
-        // The stream's limit is left out: other sessions may have reached it since the grant.
+        // The stream's limit is left out: other sessions may have reached it since that check.
         assert!(in_flight.has_credit(0), "credit taken without a grant");
         self.stream_bytes.fetch_add(bytes, Ordering::Relaxed);
         in_flight.requests.push_back(bytes);
@@ -140,12 +140,12 @@ mod tests {
         let waker = noop_waker();
         let mut context = Context::from_waker(&waker);
         for _ in 0..SESSION_CREDITS {
-            assert_eq!(credits.poll_ready(&mut context), Poll::Ready(Grant::Go));
+            assert_eq!(credits.poll_ready(&mut context), Poll::Ready(CreditState::Available));
             credits.take(1);
         }
         assert_eq!(credits.poll_ready(&mut context), Poll::Pending);
         credits.release();
-        assert_eq!(credits.poll_ready(&mut context), Poll::Ready(Grant::Go));
+        assert_eq!(credits.poll_ready(&mut context), Poll::Ready(CreditState::Available));
     }
 
     #[test]
@@ -157,7 +157,7 @@ mod tests {
         }
         assert_eq!(credits.poll_ready(&mut context), Poll::Pending);
         credits.release();
-        assert_eq!(credits.poll_ready(&mut context), Poll::Ready(Grant::Go));
+        assert_eq!(credits.poll_ready(&mut context), Poll::Ready(CreditState::Available));
     }
 
     #[test]
@@ -167,7 +167,7 @@ mod tests {
         let mut context = Context::from_waker(std::task::Waker::noop());
         let sessions: Vec<_> = (0..100).map(|_| Credits::new(stream_bytes.clone())).collect();
         for session in &sessions {
-            assert_eq!(session.poll_ready(&mut context), Poll::Ready(Grant::Go));
+            assert_eq!(session.poll_ready(&mut context), Poll::Ready(CreditState::Available));
             while session.poll_ready(&mut context).is_ready() {
                 session.take(REQUEST);
             }
@@ -176,7 +176,11 @@ mod tests {
         assert!(stream_bytes.load(Ordering::Relaxed) <= bytes_max);
         let last = sessions.last().unwrap();
         last.release();
-        assert_eq!(last.poll_ready(&mut context), Poll::Ready(Grant::Go), "others do not matter");
+        assert_eq!(
+            last.poll_ready(&mut context),
+            Poll::Ready(CreditState::Available),
+            "others do not matter"
+        );
         drop(sessions);
         assert_eq!(stream_bytes.load(Ordering::Relaxed), 0);
     }
@@ -192,6 +196,6 @@ mod tests {
             );
         holdfast_runtime::yield_now().await;
         credits.cancel();
-        assert_eq!(task.await.unwrap(), Grant::End);
+        assert_eq!(task.await.unwrap(), CreditState::Cancelled);
     }
 }

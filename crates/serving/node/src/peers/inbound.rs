@@ -15,7 +15,7 @@ use holdfast_wire::peer::v1::{
 };
 use tokio::sync::mpsc;
 
-use super::pace::SyncTotals;
+use super::snapshot_rate::JournalSyncStats;
 
 /// The sender and the receiver of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,22 +45,22 @@ pub trait InboundHandler: Send + Sync + 'static {
     ///
     /// # Errors
     /// A [`Refusal`] that is sent back.
-    fn session(&self, route: Route, capacity: usize) -> Result<InboundSession, Refusal>;
+    fn open_session(&self, route: Route, capacity: usize) -> Result<InboundSession, Refusal>;
 
     /// Serves a heartbeat, vote, leadership transfer or read-index request, or a shared heartbeat,
     /// which is one message for many idle ranges. The response may be a [`Refusal`].
-    fn request(&self, route: Route, body: Body) -> BoxFuture<'static, Body>;
+    fn handle_request(&self, route: Route, body: Body) -> BoxFuture<'static, Body>;
 
     /// Responds to a leader's offer of a snapshot: returns the files that have arrived in an
     /// earlier transfer, and aborts that transfer if it still runs.
-    fn offer(
+    fn handle_snapshot_offer(
         &self,
         node: NodeId,
         header: SnapshotHeader,
     ) -> BoxFuture<'static, Result<SnapshotOffer, Refusal>>;
 
     /// Begins to receive a snapshot.
-    fn snapshot(
+    fn begin_snapshot(
         &self,
         node: NodeId,
         header: SnapshotHeader,
@@ -78,7 +78,7 @@ pub trait InboundHandler: Send + Sync + 'static {
 
     /// Returns the level of free disk space: enough or unknown (`Unspecified`), `Scarce`, or
     /// `None`, at which the node rejects writes that add data.
-    fn room(&self) -> Room {
+    fn space_level(&self) -> Room {
         Room::Unspecified
     }
 
@@ -94,19 +94,19 @@ pub trait InboundHandler: Send + Sync + 'static {
 
     /// Returns the journal's sync statistics. Snapshots are throttled if they slow the syncs down.
     /// Cost: visits every replica.
-    fn syncs(&self) -> SyncTotals {
-        SyncTotals::default()
+    fn journal_sync_stats(&self) -> JournalSyncStats {
+        JournalSyncStats::default()
     }
 
     /// Reports that this node is about to forward a client's request for `range` to another node.
     /// The client may read the result here, so the local replica applies commits without delay for
     /// a while.
-    fn forwarding(&self, _range: RangeId) {}
+    fn on_forward(&self, _range: RangeId) {}
 
     /// Returns the position below which the node's journal is durable; it only grows.
     fn journal_end(&self) -> u64;
 
-    /// Reports that the connection to `node` broke, or that it was silent for three heartbeats.
+    /// Reports that the connection to `node` broke, or that it sent nothing for three heartbeats.
     fn peer_lost(&self, node: NodeId);
 
     /// Reports that `node` is reachable again.
@@ -134,6 +134,6 @@ pub fn unknown_replica(route: Route) -> Refusal {
 }
 
 /// A refusal of a message this node cannot serve now.
-pub fn busy(reason: impl Into<String>) -> Refusal {
+pub fn busy_refusal(reason: impl Into<String>) -> Refusal {
     Refusal { reason: reason.into(), unknown_replica: false }
 }

@@ -1,4 +1,4 @@
-//! The handshake by which nodes *introduce* themselves, and exclude a node that has lost data.
+//! The handshake by which nodes introduce themselves, and exclude a node that has lost data.
 //!
 //! A node whose disk was rolled back has forgotten its votes and the entries that it acknowledged.
 //! If it participated again, acknowledged writes could be lost. It cannot detect this by itself, so
@@ -8,17 +8,17 @@
 //! nodes it knows before it participates in anything. Both sides report the latest start of every
 //! node they know. A node stops if it learns of a later start of its own, or if any peer refuses
 //! it. [`PeerVerdict::Refused`] is stored until an operator clears it. Reports from a clone of the
-//! cluster, which runs on copies of its data directories, do not count (`identity/copies.rs`).
+//! cluster, which runs on copies of its data directories, do not count (`identity/clones.rs`).
 //!
 //! A copy of a running node's disk has the latest start, but lacks later writes. So every frame (a
 //! batch of messages between nodes) carries the position up to which the sender's journal (its
-//! write-ahead log) is durable, which covers all that the frame acknowledges. An introduction
-//! reports where the journal ended at each recent start. A node whose journal ended before a
-//! position that any peer knows is refused too. The journal never goes back by itself: a torn tail
-//! was never durable, and a journal that has lost durable records to corruption reports that.
+//! write-ahead log) is durable, which covers all that the frame acknowledges. A handshake reports
+//! where the journal ended at each recent start. A node whose journal ended before a position that
+//! any peer knows is refused too. The journal never goes back by itself: a torn tail was never
+//! durable, and a journal that has lost durable records to corruption reports that.
 //!
 //! Example: B acknowledges a write to A in a frame with position 900. B is then restored from a
-//! volume snapshot that ends at 850. Its next introduction reports 850, so A refuses it.
+//! volume snapshot that ends at 850. Its next handshake reports 850, so A refuses it.
 //!
 //! Guarantees:
 //! * A node participates (votes, acknowledges, leads, serves) only after every node it knows has
@@ -52,16 +52,16 @@ use holdfast_wire::system::v1::KnownNode;
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
+use super::clock_offset::ClockReading;
 use super::inbound::InboundHandler;
-use super::silence;
-use super::transport::{Inner, Transport};
-use super::walls::Reading;
-use crate::identity::{IdentityError, Introduction};
+use super::timeouts;
+use super::transport::{Transport, TransportState};
+use crate::identity::{IdentityError, ReportedIdentity};
 
 /// The fixed protocol version in a handshake. Old releases, which announce no interval of supported
 /// versions, require exactly this one.
 pub(crate) const PROTOCOL_VERSION: u32 = 1;
-/// Delay before a failed introduction is retried.
+/// Delay before a failed handshake is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Interval at which the reported positions of connected nodes' journals are stored.
 const STORE_INTERVAL: Duration = Duration::from_secs(10);
@@ -114,9 +114,10 @@ impl Transport {
         let own = inner.identity.membership();
         if let Some((cluster, own)) = own {
             // The fence lists the nodes that a disaster recovery has declared lost.
-            let is_peer = |id: NodeId| id != own && !inner.identity.fence().refuses(id);
+            let is_peer = |id: NodeId| id != own && !inner.identity.fence().is_declared_lost(id);
             let others = nodes.iter().filter(|(id, _)| is_peer(**id));
-            let handshakes = others.map(|(id, address)| inner.accepted_by(cluster, *id, address));
+            let handshakes =
+                others.map(|(id, address)| inner.handshake_until_accepted(cluster, *id, address));
             // An unreachable node is asked again when the streams to it are opened.
             let _ = holdfast_runtime::timeout(wait_max, join_all(handshakes)).await;
         }
@@ -130,11 +131,16 @@ impl Transport {
     }
 }
 
-impl Inner {
+impl TransportState {
     /// Introduces this node to the one at `address` until that has accepted it or the verdict is
     /// known, at least once.
-    async fn accepted_by(self: &Arc<Self>, cluster: ClusterId, node: NodeId, address: &str) {
-        let Ok(mut client) = self.dial_promptly(address) else { return };
+    async fn handshake_until_accepted(
+        self: &Arc<Self>,
+        cluster: ClusterId,
+        node: NodeId,
+        address: &str,
+    ) {
+        let Ok(mut client) = self.dial_fail_fast(address) else { return };
         loop {
             match handshake_at(self, &mut client, address, cluster, node).await {
                 Ok(_) => return,
@@ -156,7 +162,7 @@ impl Inner {
     }
 
     /// Returns the reason to ignore `response`, if a recovery has declared its sender lost.
-    pub(super) fn lost_responder(&self, response: &HandshakeResponse) -> Option<String> {
+    pub(super) fn declared_lost_reason(&self, response: &HandshakeResponse) -> Option<String> {
         let is_member = ClusterId::from_bytes(&response.cluster_id) == Some(self.cluster());
         self.identity.fence().refusal(NodeId(response.node_id)).filter(|_| is_member)
     }
@@ -185,24 +191,24 @@ impl Inner {
     }
 
     /// Checks a peer, and stores it unless it is refused.
-    pub(super) async fn meet(
+    pub(super) async fn admit_peer(
         self: &Arc<Self>,
-        peer: Introduction,
-        heard: Vec<KnownNode>,
+        peer: ReportedIdentity,
+        peer_records: Vec<KnownNode>,
     ) -> Result<(), IdentityError> {
-        let starts_to_verify = self.identity.starts_to_verify(&peer, &heard)?;
+        let starts_to_verify = self.identity.starts_to_verify(&peer, &peer_records)?;
         if starts_to_verify.is_empty() {
-            return self.store_peer(peer, heard).await;
+            return self.store_peer(peer, peer_records).await;
         }
         // A peer that is starting may give up before an abandoned address has timed out. So the
         // check outlives the handshake, and the next one finds the peer stored.
         let inner = self.clone();
         let checked = holdfast_runtime::spawn(async move {
-            let met = async {
+            let admitted = async {
                 inner.verify_starts(peer.node, starts_to_verify).await?;
-                inner.store_peer(peer, heard).await
+                inner.store_peer(peer, peer_records).await
             };
-            inner.tasks.stop_signal().or(met).await
+            inner.tasks.stop_signal().or(admitted).await
         });
         let stopping = || Err(IdentityError::Storage("the node is stopping".into()));
         checked.await.ok().flatten().unwrap_or_else(stopping)
@@ -211,16 +217,17 @@ impl Inner {
     /// Stores a peer and what it knows of other nodes, on a thread that may wait for the disk.
     async fn store_peer(
         &self,
-        peer: Introduction,
-        heard: Vec<KnownNode>,
+        peer: ReportedIdentity,
+        peer_records: Vec<KnownNode>,
     ) -> Result<(), IdentityError> {
         let identity = self.identity.clone();
         let node = peer.node;
         let before = identity.known_addresses();
-        let met = self.identity_pool.run_if_room(move || identity.meet(&peer, &heard)).await;
-        let met = met.map_err(|e| IdentityError::Storage(e.to_string()))?;
-        if let Err(error) = &met
-            && self.identity.membership().map(|(_, own)| own) == error.refuses()
+        let admitted =
+            self.identity_pool.run_if_room(move || identity.admit_peer(&peer, &peer_records)).await;
+        let admitted = admitted.map_err(|e| IdentityError::Storage(e.to_string()))?;
+        if let Err(error) = &admitted
+            && self.identity.membership().map(|(_, own)| own) == error.refused_node()
         {
             self.refused(node, &error.to_string());
         }
@@ -229,17 +236,17 @@ impl Inner {
         for moved in self.identity.known_addresses().iter().filter(|one| !before.contains(one)) {
             self.node(moved.0).iter().for_each(|node| node.note_address(&moved.1));
         }
-        met
+        admitted
     }
 }
 
 /// Stores the records of other nodes: when one is lost, every [`STORE_INTERVAL`], and at shutdown.
-pub(super) async fn store_known(inner: Arc<Inner>, stop: Stop) {
+pub(super) async fn persist_peer_records(inner: Arc<TransportState>, stop: Stop) {
     while !stop.is_wanted() {
-        let lost = holdfast_runtime::timeout(STORE_INTERVAL, inner.lost.notified());
+        let lost = holdfast_runtime::timeout(STORE_INTERVAL, inner.peer_unreachable.notified());
         let _ = stop.or(lost).await;
         let identity = inner.identity.clone();
-        let kept = inner.identity_pool.run(move || identity.keep_heard()).await;
+        let kept = inner.identity_pool.run(move || identity.persist_journal_ends()).await;
         if !matches!(kept, Ok(Ok(()))) {
             tracing::warn!("cannot save the information about other nodes; will retry");
         }
@@ -276,17 +283,17 @@ impl<S: Stream<Item = Frame> + Unpin> Stream for WithJournalEnd<S> {
 }
 
 /// Like [`handshake`], on a new connection to `address`. Unless `to` last ran there, the responder
-/// is probed anonymously first. It may be the original of a clone that this node has met, and an
+/// is probed anonymously first. It may be the original of a clone that this node knows, and an
 /// older version would stop if it heard of that clone.
 pub(super) async fn handshake_at(
-    inner: &Arc<Inner>,
+    inner: &Arc<TransportState>,
     client: &mut PeerClient<Channel>,
     address: &str,
     cluster: ClusterId,
     to: NodeId,
-) -> Result<(HandshakeResponse, Reading), String> {
+) -> Result<(HandshakeResponse, ClockReading), String> {
     if to.0 == 0 || inner.identity.address_of(to).is_some_and(|known| known != address) {
-        inner.check_responder(&inner.identify(client, address).await?)?;
+        inner.check_responder(&inner.probe_identity(client, address).await?)?;
     }
     handshake(inner, client, cluster, to).await
 }
@@ -295,24 +302,25 @@ pub(super) async fn handshake_at(
 ///
 /// Returns the response with a reading of the other node's wall clock.
 pub(super) async fn handshake(
-    inner: &Arc<Inner>,
+    inner: &Arc<TransportState>,
     client: &mut PeerClient<Channel>,
     cluster: ClusterId,
     to: NodeId,
-) -> Result<(HandshakeResponse, Reading), String> {
+) -> Result<(HandshakeResponse, ClockReading), String> {
     let before = inner.clock.monotonic();
     let response = client
         .handshake(introduction(inner, to))
         .await
-        .map_err(|status| silence::problem(&status))?
+        .map_err(|status| timeouts::error_message(&status))?
         .into_inner();
     let after = inner.clock.monotonic();
-    let problem = mismatch(&response, cluster, to).or_else(|| inner.lost_responder(&response));
+    let problem =
+        mismatch(&response, cluster, to).or_else(|| inner.declared_lost_reason(&response));
     if let Some(problem) = problem {
         return Err(problem);
     }
     let peer = inner.responder(&response).ok_or("the store id must be 16 bytes long")?;
-    inner.identity.check_witness(&peer, &response.known).map_err(|error| error.to_string())?;
+    inner.identity.check_trusted(&peer, &response.known).map_err(|error| error.to_string())?;
     if let Some(problem) = inner.versions.mismatch(AnnouncedVersions::from(&response)) {
         if inner.versions.outdated(response.cluster_version).is_some() {
             inner.outdated(problem.clone());
@@ -323,9 +331,9 @@ pub(super) async fn handshake(
         inner.refused(peer.node, &response.refusal);
         return Err(response.refusal);
     }
-    inner.meet(peer, response.known.clone()).await.map_err(|error| error.to_string())?;
+    inner.admit_peer(peer, response.known.clone()).await.map_err(|error| error.to_string())?;
     inner.newest_map.fetch_max(response.map_revision, Ordering::Relaxed);
-    let reading = Reading::new(before, after, response.wall_ms);
+    let reading = ClockReading::new(before, after, response.wall_ms);
     Ok((response, reading))
 }
 
@@ -351,21 +359,21 @@ pub(super) fn mismatch(
         .then(|| format!("node {} is responding at the address of node {}", response.node_id, to.0))
 }
 
-/// Returns this node's introduction, with what it knows of other nodes.
-pub(super) fn introduction(inner: &Inner, to: NodeId) -> HandshakeRequest {
+/// Returns this node's handshake request, with what it knows of other nodes.
+pub(super) fn introduction(inner: &TransportState, to: NodeId) -> HandshakeRequest {
     let membership = inner.identity.membership();
     let announced = inner.versions.announced();
     HandshakeRequest {
         cluster_id: membership.map(|(c, _)| c.to_bytes().to_vec().into()).unwrap_or_default(),
         from_node: membership.map_or(0, |(_, node)| node.0),
-        store_id: inner.identity.store().to_bytes().to_vec().into(),
+        store_id: inner.identity.store_id().to_bytes().to_vec().into(),
         boot_counter: inner.identity.boot_counter(),
         boot_id: inner.identity.boot_id(),
         to_node: to.0,
         protocol_version: PROTOCOL_VERSION,
         peer_address: inner.description.peer_address.clone(),
         wall_ms: wall_ms(inner),
-        known: inner.identity.known(),
+        known: inner.identity.known_nodes(),
         starts: inner.identity.starts(),
         oldest_version: announced.oldest,
         newest_version: announced.newest,
@@ -373,6 +381,6 @@ pub(super) fn introduction(inner: &Inner, to: NodeId) -> HandshakeRequest {
     }
 }
 
-pub(super) fn wall_ms(inner: &Inner) -> u64 {
+pub(super) fn wall_ms(inner: &TransportState) -> u64 {
     millis(inner.clock.wall())
 }

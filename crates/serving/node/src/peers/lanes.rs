@@ -1,23 +1,22 @@
-//! The streams to a peer that open on demand, and close when they are unused.
+//! The pool of streams to one peer, which open on demand and close when they are unused.
 //!
-//! There is one stream for each lane and class:
-//! * A *lane* is the set of ranges (shards) whose IDs have the same remainder. The number of lanes
-//!   is a multiple of both nodes' numbers of reactors (the threads that run replicas), so a lane
-//!   has one reactor at each end. Nodes with 2 and 3 reactors have 6 lanes.
-//! * The *class* is the kind of traffic: control (votes and heartbeats), replication, forwarded
-//!   commands, or forwarded reads.
+//! A replica runs on one thread (a *reactor*), chosen by the ID of its range (shard). To keep a
+//! message on that thread at both ends, the ranges are divided into *lanes* by the remainder of
+//! their ID. The lane count is a multiple of both nodes' thread counts: with 2 and 3 threads, there
+//! are 6 lanes, and range 7 uses lane 1.
 //!
-//! The control stream of lane 0 is the *lead stream*. It performs the handshake and is always kept
-//! open, by `link.rs`. A [`Conn`] is the handle through which requests are sent on one stream, and
-//! its [`Outbox`] is the queue of unsent messages.
+//! Each lane has one stream for each [`Class`] of traffic: control (votes and heartbeats),
+//! replication, forwarded commands, and forwarded reads. The control stream of lane 0 is the
+//! *primary stream*. It is not in the pool: `link.rs` performs the handshake for it, and always
+//! keeps it open.
 //!
 //! Invariants:
-//! * Votes and heartbeats never wait for a connection: they use the lead stream meanwhile.
-//! * While a stream cannot be opened, for example without free file descriptors, the lead stream
+//! * Votes and heartbeats never wait for a connection: they use the primary stream meanwhile.
+//! * While a stream cannot be opened, for example without free file descriptors, the primary stream
 //!   carries its entries and commands. Otherwise heartbeats would keep a leader in office that
 //!   cannot replicate.
 //! * Opening needs no handshake, and thus no disk. Instead, nothing is sent unless the responder is
-//!   the process that the lead stream has checked.
+//!   the process that the primary stream has checked.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,19 +28,19 @@ use holdfast_model::RangeId;
 use holdfast_replica::PeerError;
 use holdfast_wire::peer::v1::hello::Class;
 
-use super::conn::Conn;
-use super::link::{self, Opened, PeerNode, TIMED_OUT};
+use super::conn::PeerStream;
+use super::link::{self, OpenedStream, PeerNode, TIMED_OUT};
 use super::outbox::Outbox;
-use super::transport::{Inner, reactor_of};
+use super::transport::{TransportState, reactor_of};
 
 /// Maximum number of lanes. More would batch so little that changing threads is cheaper.
 const LANES_MAX: usize = 64;
 /// A stream is closed after one to two such periods without use.
 const UNUSED_PERIOD: Duration = Duration::from_secs(30);
 
-/// The streams to one node, except the lead stream.
+/// The streams to one node, except the primary stream.
 #[derive(Debug)]
-pub(super) struct Lanes {
+pub(super) struct StreamPool {
     /// The number of lanes.
     count: AtomicUsize,
     /// One lock for each local reactor, so that they do not contend.
@@ -54,13 +53,13 @@ type Streams = BTreeMap<(usize, Class), State>;
 #[derive(Clone, Debug)]
 enum State {
     /// Messages wait in the outbox.
-    Opening(Arc<Conn>),
-    Open(Arc<Conn>),
+    Opening(Arc<PeerStream>),
+    Open(Arc<PeerStream>),
     /// The last attempt has failed, and another follows.
     Failed,
 }
 
-impl Lanes {
+impl StreamPool {
     pub(super) fn new(reactors: usize) -> Self {
         let streams = (0..reactors).map(|_| Mutex::default()).collect();
         Self { count: AtomicUsize::new(reactors), streams }
@@ -87,23 +86,23 @@ impl Lanes {
 /// # Errors
 /// [`PeerError::Unreachable`].
 pub(super) fn conn(
-    inner: &Arc<Inner>,
+    inner: &Arc<TransportState>,
     node: &Arc<PeerNode>,
     range: RangeId,
     class: Class,
-) -> Result<Arc<Conn>, PeerError> {
+) -> Result<Arc<PeerStream>, PeerError> {
     let unreachable = || PeerError::Unreachable(format!("node {} is not connected", node.id.0));
-    let lead = || node.lead.load_full().ok_or_else(unreachable);
-    let lane = node.lanes.lane_of(range);
-    if link::is_lead(lane, class) {
-        return lead();
+    let primary = || node.primary.load_full().ok_or_else(unreachable);
+    let lane = node.stream_pool.lane_of(range);
+    if link::is_primary(lane, class) {
+        return primary();
     }
-    let mut streams = node.lanes.streams(lane).lock();
+    let mut streams = node.stream_pool.streams(lane).lock();
     let state = match streams.get(&(lane, class)) {
         Some(state) => state.clone(),
         None => {
-            // No other stream opens while the lead stream is down.
-            lead()?;
+            // No other stream opens while the primary stream is down.
+            primary()?;
             let (conn, outbox) = link::prepare(inner, node, lane, class);
             streams.insert((lane, class), State::Opening(conn.clone()));
             let stream = LaneStream { inner: inner.clone(), node: node.clone(), lane, class };
@@ -114,38 +113,43 @@ pub(super) fn conn(
     match (state, class) {
         // Large responses must not delay heartbeats.
         (State::Failed, Class::Read) => Err(unreachable()),
-        (State::Failed, _) | (State::Opening(_), Class::Control) => lead(),
+        (State::Failed, _) | (State::Opening(_), Class::Control) => primary(),
         (State::Opening(conn) | State::Open(conn), _) => Ok(conn),
     }
 }
 
 /// The task of one stream.
 struct LaneStream {
-    inner: Arc<Inner>,
+    inner: Arc<TransportState>,
     node: Arc<PeerNode>,
     lane: usize,
     class: Class,
 }
 
 impl LaneStream {
-    async fn run(self, mut conn: Arc<Conn>, outbox: Outbox) {
+    async fn run(self, mut conn: Arc<PeerStream>, outbox: Outbox) {
         let stop = self.node.tasks.stop_signal();
         let served = stop.or(async {
             let opened = self.connect(&mut conn, outbox).await?;
             Some(self.exchange(&conn, opened).await)
         });
         let problem = served.await.flatten().unwrap_or_else(|| "stopping".into());
-        self.node.lanes.streams(self.lane).lock().remove(&(self.lane, self.class));
+        self.node.stream_pool.streams(self.lane).lock().remove(&(self.lane, self.class));
         conn.fail(&PeerError::Broken(problem));
     }
 
-    /// Tries to open the stream for as long as the lead stream is open. Each retry replaces `conn`.
-    async fn connect(&self, conn: &mut Arc<Conn>, mut outbox: Outbox) -> Option<Opened> {
+    /// Tries to open the stream for as long as the primary stream is open. Each retry replaces
+    /// `conn`.
+    async fn connect(
+        &self,
+        conn: &mut Arc<PeerStream>,
+        mut outbox: Outbox,
+    ) -> Option<OpenedStream> {
         let Self { inner, node, lane, class } = self;
         let mut backoff = link::reconnect_backoff(inner);
         loop {
             let attempt = async {
-                link::open(inner, node, inner.dial_promptly(&node.address())?, outbox).await
+                link::open(inner, node, inner.dial_fail_fast(&node.address())?, outbox).await
             };
             let problem = match attempt.await {
                 Ok(opened) => return Some(opened),
@@ -155,27 +159,27 @@ impl LaneStream {
             self.set(State::Failed);
             conn.fail(&PeerError::Refused(problem));
             backoff.sleep_with_jitter(&*inner.entropy).await;
-            node.lead.load_full()?;
+            node.primary.load_full()?;
             (*conn, outbox) = link::prepare(inner, node, *lane, *class);
         }
     }
 
     /// Delivers responses; returns why the stream has to be closed.
-    async fn exchange(&self, conn: &Arc<Conn>, opened: Opened) -> String {
+    async fn exchange(&self, conn: &Arc<PeerStream>, opened: OpenedStream) -> String {
         let Self { inner, node, lane, class } = self;
         self.set(State::Open(conn.clone()));
-        if let (Class::Replication, Some(lead)) = (class, node.lead.load_full()) {
-            lead.close_sessions(|range| node.lanes.lane_of(range) == *lane);
+        if let (Class::Replication, Some(primary)) = (class, node.primary.load_full()) {
+            primary.close_sessions(|range| node.stream_pool.lane_of(range) == *lane);
         }
         tokio::select! {
             biased;
             () = node.reset.notified() => TIMED_OUT.into(),
             problem = link::read(inner, node, conn, opened, false) => problem,
-            () = conn.retire_when_unused(UNUSED_PERIOD) => "the stream was closed".into(),
+            () = conn.close_when_idle(UNUSED_PERIOD) => "the stream was closed".into(),
         }
     }
 
     fn set(&self, state: State) {
-        self.node.lanes.streams(self.lane).lock().insert((self.lane, self.class), state);
+        self.node.stream_pool.streams(self.lane).lock().insert((self.lane, self.class), state);
     }
 }

@@ -1,13 +1,12 @@
 //! Opens and reads the streams to one peer, and holds what is known about that peer.
 //!
-//! One stream to each peer, the *lead stream*, is always kept open. It begins with the handshake,
-//! shows whether the peer is reachable, and carries the state of the peer's disk.
-//! [`keep_connected`] reopens it with exponential backoff. All other streams open on demand
-//! (`lanes.rs`).
+//! One stream to each peer, the *primary stream*, is always kept open. It begins with the
+//! handshake, which verifies the peer's identity and reads its wall clock. It then shows whether
+//! the peer is reachable, and carries the state of the peer's disk. [`keep_connected`] reopens it
+//! with exponential backoff.
 //!
-//! The *handshake* verifies the peer's identity and reads its wall clock. Each stream begins with a
-//! `Hello` message from both sides. A `Conn` is one open stream, and `Inner` is the state that the
-//! node's whole transport shares. A *range* is a shard.
+//! All other streams open on demand, one for each kind of traffic and each *lane*, a subset of the
+//! ranges (shards). Every stream begins with a `Hello` message from both sides.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
@@ -29,15 +28,15 @@ use tonic::{Request, Status, Streaming};
 
 use super::addresses::Addresses;
 use super::agreement::own_ahead_ms;
-use super::conn::Conn;
+use super::clock_offset::{ClockReading, PeerClockOffset};
+use super::conn::PeerStream;
 use super::introduce::{PeerVerdict, WithJournalEnd, handshake, handshake_at};
-use super::lanes::Lanes;
+use super::lanes::StreamPool;
 use super::outbox::Outbox;
 use super::round_trips::{self, RoundTrips};
-use super::silence;
-use super::transport::Inner;
-use super::walls::{PeerWall, Reading};
-use crate::identity::JournalEnd;
+use super::timeouts;
+use super::transport::TransportState;
+use crate::identity::JournalEndTracker;
 
 /// Wait before the second attempt to connect.
 const RECONNECT_MIN: Duration = Duration::from_millis(50);
@@ -47,9 +46,9 @@ const ATTEMPTS_BEFORE_WARNING: u32 = 4;
 const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between them while the other clock is not known yet.
 const MEASURE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// A stream is closed after this many periods of [`super::TransportOptions::silent_after`] without
-/// a frame.
-const SILENCES_MAX: u32 = 4;
+/// A stream is closed after this many periods of [`super::TransportOptions::unreachable_after`]
+/// without a frame.
+const READ_TIMEOUTS_MAX: u32 = 4;
 /// The error of a stream that is closed for that reason.
 pub(super) const TIMED_OUT: &str = "the peer has not responded for too long";
 
@@ -70,15 +69,15 @@ pub(super) struct PeerNode {
     pub(super) id: NodeId,
     /// The addresses at which the peer may listen. Changes take effect with the next connection.
     pub(super) addresses: Mutex<Addresses>,
-    /// The lead stream; empty while it is down.
-    pub(super) lead: ArcSwapOption<Conn>,
-    /// The other streams.
-    pub(super) lanes: Lanes,
-    /// Identifies the process that the last handshake of the lead stream has accepted.
+    /// The primary stream; empty while it is down.
+    pub(super) primary: ArcSwapOption<PeerStream>,
+    /// The other streams, which open on demand.
+    pub(super) stream_pool: StreamPool,
+    /// Identifies the process that the last handshake of the primary stream has accepted.
     pub(super) boot_id: AtomicU64,
     /// Whether the peer is reachable.
-    pub(super) is_present: AtomicBool,
-    /// Time of the last change of `is_present`, in milliseconds of the monotonic clock.
+    pub(super) is_reachable: AtomicBool,
+    /// Time of the last change of `is_reachable`, in milliseconds of the monotonic clock.
     pub(super) changed_at_ms: AtomicU64,
     /// Whether its disk is short of inodes, as last reported.
     pub(super) lacks_inodes: AtomicBool,
@@ -99,27 +98,27 @@ pub(super) struct PeerNode {
     pub(super) sizes: Mutex<Vec<RangeSize>>,
     /// The revision of its copy of the cluster map, as last reported.
     pub(super) map_revision: AtomicU64,
-    /// The number of times it stopped responding. Requests in flight watch this to fail early.
-    pub(super) silences: watch::Sender<u64>,
-    /// Closes the other streams when the node has restarted, or the lead stream times out. They
+    /// The number of times that it stopped responding. Requests in flight watch this to fail early.
+    pub(super) outages: watch::Sender<u64>,
+    /// Closes the other streams when the node has restarted, or the primary stream times out. They
     /// cannot detect that only their requests are lost, because they still receive pings.
     pub(super) reset: Notify,
-    /// The readings of its wall clock.
-    pub(super) wall: PeerWall,
-    /// The round-trip times of those readings, except when they had to open a connection.
+    /// The estimated offset of its wall clock.
+    pub(super) clock_offset: PeerClockOffset,
+    /// The round-trip times of the clock readings, except when they had to open a connection.
     pub(super) round_trips: Histogram,
-    /// The latest round trips on the lead stream.
+    /// The latest round trips on the primary stream.
     pub(super) recent_round_trips: Mutex<RoundTrips>,
-    /// The number of times that the lead stream broke or could not be opened.
+    /// The number of times that the primary stream broke or could not be opened.
     pub(super) failures: AtomicU64,
     /// Notified when the node's address is reported: it listens, so a new attempt need not wait.
-    pub(super) introduced: Notify,
+    pub(super) address_reported: Notify,
     /// The background tasks that serve this peer.
     pub(super) tasks: holdfast_runtime::Tasks,
 }
 
 /// The receiving half of a stream whose hello messages have been exchanged.
-pub(super) struct Opened {
+pub(super) struct OpenedStream {
     first: Frame,
     frames: Streaming<Frame>,
     client: PeerClient<Channel>,
@@ -134,23 +133,23 @@ impl PeerNode {
     /// Notes that it listens at `address`, so that a new attempt to connect need not wait.
     pub(super) fn note_address(&self, address: &str) {
         self.addresses.lock().note_reported(address);
-        self.introduced.notify_waiters();
+        self.address_reported.notify_waiters();
     }
 
     /// Returns its level of free disk space, as last reported.
-    pub(super) fn room(&self) -> Room {
+    pub(super) fn space_level(&self) -> Room {
         Room::try_from(self.room.load(Ordering::Relaxed)).unwrap_or_default()
     }
 }
 
-/// Whether this is the lead stream: the stream for control messages (votes and heartbeats) in lane
-/// 0. A *lane* is a subset of the ranges that has its own streams.
-pub(super) fn is_lead(lane: usize, class: Class) -> bool {
+/// Whether this is the primary stream: the one for control messages (votes and heartbeats) in lane
+/// 0.
+pub(super) fn is_primary(lane: usize, class: Class) -> bool {
     lane == 0 && class == Class::Control
 }
 
-/// Keeps the lead stream open, from when the peers have accepted this node until its tasks stop.
-pub(super) async fn keep_connected(inner: Arc<Inner>, node: Arc<PeerNode>) {
+/// Keeps the primary stream open, from when the peers have accepted this node until its tasks stop.
+pub(super) async fn keep_connected(inner: Arc<TransportState>, node: Arc<PeerNode>) {
     let stop = node.tasks.stop_signal();
     let mut backoff = reconnect_backoff(&inner);
     let mut failure_log = FailureLog::default();
@@ -163,9 +162,9 @@ pub(super) async fn keep_connected(inner: Arc<Inner>, node: Arc<PeerNode>) {
             Some(Ok((conn, opened))) => {
                 backoff.reset();
                 failure_log = FailureLog::default();
-                node.lead.store(Some(conn.clone()));
+                node.primary.store(Some(conn.clone()));
                 tracing::info!(node = %node.id, "connected to the node");
-                inner.set_present(&node, true);
+                inner.set_reachable(&node, true);
                 let client = opened.client.clone();
                 let reading = async {
                     tokio::select! {
@@ -175,10 +174,10 @@ pub(super) async fn keep_connected(inner: Arc<Inner>, node: Arc<PeerNode>) {
                     }
                 };
                 let problem = stop.or(reading).await.unwrap_or_else(|| "stopping".into());
-                node.lead.store(None);
+                node.primary.store(None);
                 conn.fail(&PeerError::Broken(problem.clone()));
                 tracing::warn!(node = %node.id, problem, "lost the connection to the node");
-                inner.set_present(&node, false);
+                inner.set_reachable(&node, false);
             }
             Some(Err(problem)) => {
                 node.addresses.lock().fail();
@@ -187,8 +186,8 @@ pub(super) async fn keep_connected(inner: Arc<Inner>, node: Arc<PeerNode>) {
         }
         node.failures.fetch_add(1, Ordering::Relaxed);
         let delay = jitter(backoff.advance(), &*inner.entropy);
-        let introduced = holdfast_runtime::timeout(delay, node.introduced.notified());
-        if let Some(Ok(())) = stop.or(introduced).await {
+        let address_reported = holdfast_runtime::timeout(delay, node.address_reported.notified());
+        if let Some(Ok(())) = stop.or(address_reported).await {
             backoff.reset();
         }
     }
@@ -214,7 +213,7 @@ impl FailureLog {
 }
 
 /// Returns the delays between attempts to open a stream.
-pub(super) fn reconnect_backoff(inner: &Inner) -> Backoff {
+pub(super) fn reconnect_backoff(inner: &TransportState) -> Backoff {
     // `defect!` is true only if a test enables this seeded bug: the backoff has no limit.
     if holdfast_env::defect!(RECONNECT_PAUSE_UNBOUNDED) {
         return Backoff::new(RECONNECT_MIN, Duration::MAX);
@@ -222,19 +221,23 @@ pub(super) fn reconnect_backoff(inner: &Inner) -> Backoff {
     Backoff::new(RECONNECT_MIN, inner.options.reconnect_max)
 }
 
-async fn connect(inner: &Arc<Inner>, node: &PeerNode) -> Result<(Arc<Conn>, Opened), String> {
+async fn connect(
+    inner: &Arc<TransportState>,
+    node: &PeerNode,
+) -> Result<(Arc<PeerStream>, OpenedStream), String> {
     let address = node.addresses.lock().current().to_owned();
-    let mut client = inner.dial_promptly(&address)?;
+    let mut client = inner.dial_fail_fast(&address)?;
     let (cluster, _) =
         inner.identity.membership().ok_or("this node does not belong to a cluster")?;
-    let attempt = silence::step(handshake_at(inner, &mut client, &address, cluster, node.id));
+    let attempt =
+        timeouts::limit_response(handshake_at(inner, &mut client, &address, cluster, node.id));
     let (response, reading) = attempt.await.map_err(|problem| format!("{address}: {problem}"))?;
     node.addresses.lock().confirm(&address);
     *node.ports.lock() = response.ports;
     *node.sizes.lock() = response.sizes;
     node.map_revision.store(response.map_revision, Ordering::Relaxed);
     note_clock(inner, node, reading);
-    node.lanes.fit(response.reactors as usize);
+    node.stream_pool.fit(response.reactors as usize);
     if node.boot_id.swap(response.boot_id, Ordering::Relaxed) != response.boot_id {
         node.reset.notify_waiters();
     }
@@ -244,22 +247,22 @@ async fn connect(inner: &Arc<Inner>, node: &PeerNode) -> Result<(Arc<Conn>, Open
 
 /// Creates a stream that is not connected yet.
 pub(super) fn prepare(
-    inner: &Inner,
+    inner: &TransportState,
     node: &PeerNode,
     lane: usize,
     class: Class,
-) -> (Arc<Conn>, Outbox) {
+) -> (Arc<PeerStream>, Outbox) {
     let hello = hello(inner, node.id, lane, class);
-    Conn::new(hello, inner.outbox_options(lane, class), inner.clock.clone())
+    PeerStream::new(hello, inner.outbox_options(lane, class), inner.clock.clone())
 }
 
 /// Connects `outbox` to the node. After an error, none of its messages has been sent.
 pub(super) async fn open(
-    inner: &Inner,
+    inner: &TransportState,
     node: &PeerNode,
     mut client: PeerClient<Channel>,
     mut outbox: Outbox,
-) -> Result<Opened, String> {
+) -> Result<OpenedStream, String> {
     let is_introduced = *inner.verdict.borrow() != PeerVerdict::Unknown;
     assert!(is_introduced, "no stream opens before this node was introduced");
     let inbound = inner.inbound.get().cloned().ok_or("this node is starting")?;
@@ -272,20 +275,25 @@ pub(super) async fn open(
         Ok::<_, Status>((frames.message().await?, frames))
     };
     let (first, frames) =
-        silence::step(hello_exchange.map_err(|status| silence::problem(&status))).await?;
+        timeouts::limit_response(hello_exchange.map_err(|status| timeouts::error_message(&status)))
+            .await?;
     let first = first.ok_or("the peer closed the stream")?;
     let boot_id = node.boot_id.load(Ordering::Relaxed);
     if first.hello.as_ref().is_none_or(|hello| hello.boot_id != boot_id) {
         return Err("the peer has restarted since the handshake".into());
     }
     release.send(outbox).map_err(|_| "the peer closed the stream")?;
-    Ok(Opened { first, frames, client })
+    Ok(OpenedStream { first, frames, client })
 }
 
 /// Compares wall clocks at intervals; returns why that failed, which ends the connection.
-async fn measure(inner: &Arc<Inner>, node: &PeerNode, mut client: PeerClient<Channel>) -> String {
+async fn measure(
+    inner: &Arc<TransportState>,
+    node: &PeerNode,
+    mut client: PeerClient<Channel>,
+) -> String {
     loop {
-        let is_known = node.wall.ahead_ms().is_some();
+        let is_known = node.clock_offset.ahead_ms().is_some();
         holdfast_runtime::sleep(if is_known { MEASURE_INTERVAL } else { MEASURE_RETRY_INTERVAL })
             .await;
         let Some((cluster, _)) = inner.identity.membership() else {
@@ -306,9 +314,11 @@ async fn measure(inner: &Arc<Inner>, node: &PeerNode, mut client: PeerClient<Cha
     }
 }
 
-fn note_clock(inner: &Inner, node: &PeerNode, reading: Reading) {
+fn note_clock(inner: &TransportState, node: &PeerNode, reading: ClockReading) {
     let offset_max_ms = millis(inner.options.clock_offset_max);
-    if let Some(offset_ms) = node.wall.note(reading, own_ahead_ms(&*inner.clock), offset_max_ms) {
+    if let Some(offset_ms) =
+        node.clock_offset.note(reading, own_ahead_ms(&*inner.clock), offset_max_ms)
+    {
         tracing::error!(
             node = %node.id,
             offset_ms,
@@ -318,7 +328,7 @@ fn note_clock(inner: &Inner, node: &PeerNode, reading: Reading) {
     inner.compare_clocks();
 }
 
-pub(super) fn hello(inner: &Inner, to: NodeId, lane: usize, class: Class) -> Hello {
+pub(super) fn hello(inner: &TransportState, to: NodeId, lane: usize, class: Class) -> Hello {
     let (cluster, from) = inner.identity.membership().unwrap_or_default();
     Hello {
         cluster_id: cluster.to_bytes().to_vec().into(),
@@ -327,7 +337,7 @@ pub(super) fn hello(inner: &Inner, to: NodeId, lane: usize, class: Class) -> Hel
         from_reactor: u32::try_from(lane).unwrap_or(0),
         to_reactor: u32::try_from(lane).unwrap_or(0),
         class: class.into(),
-        store_id: inner.identity.store().to_bytes().to_vec().into(),
+        store_id: inner.identity.store_id().to_bytes().to_vec().into(),
         boot_counter: inner.identity.boot_counter(),
         boot_id: inner.identity.boot_id(),
         reads_pieces: true,
@@ -336,29 +346,29 @@ pub(super) fn hello(inner: &Inner, to: NodeId, lane: usize, class: Class) -> Hel
 
 /// Delivers responses until the stream breaks, and returns why it did.
 pub(super) async fn read(
-    inner: &Inner,
+    inner: &TransportState,
     node: &PeerNode,
-    conn: &Conn,
-    opened: Opened,
-    is_lead: bool,
+    conn: &PeerStream,
+    opened: OpenedStream,
+    is_primary: bool,
 ) -> String {
-    // The other streams may be idle for longer: only a longer silence shows that they are broken.
-    let (wait, silences_max) = if is_lead {
-        (inner.options.silent_after, SILENCES_MAX)
+    // The other streams may be idle for longer: only a longer pause shows that they are broken.
+    let (wait, timeouts_max) = if is_primary {
+        (inner.options.unreachable_after, READ_TIMEOUTS_MAX)
     } else {
-        (inner.options.silent_after * SILENCES_MAX, 1)
+        (inner.options.unreachable_after * READ_TIMEOUTS_MAX, 1)
     };
     let mut frames = stream::iter([Ok(opened.first)]).chain(opened.frames);
-    let mut silences = 0;
-    let mut heard = JournalEnd::default();
+    let mut timeouts_in_a_row = 0;
+    let mut tracker = JournalEndTracker::default();
     loop {
         match holdfast_runtime::timeout(wait, frames.try_next()).await {
             Ok(Ok(Some(mut frame))) => {
-                if silences > 0 && is_lead {
-                    inner.set_present(node, true);
+                if timeouts_in_a_row > 0 && is_primary {
+                    inner.set_reachable(node, true);
                 }
-                silences = 0;
-                if is_lead {
+                timeouts_in_a_row = 0;
+                if is_primary {
                     node.lacks_inodes.store(frame.lacks_inodes, Ordering::Relaxed);
                     node.refuses_imports.store(frame.refuses_imports, Ordering::Relaxed);
                     node.room.store(frame.room, Ordering::Relaxed);
@@ -367,22 +377,22 @@ pub(super) async fn read(
                     *node.reach.lock() = frame.reach.take();
                 }
                 if let Some(hello) = &frame.hello {
-                    heard = inner.identity.hear(node.id, hello.boot_id);
+                    tracker = inner.identity.track_journal_end(node.id, hello.boot_id);
                 }
-                heard.note(frame.journal_end);
-                conn.take(frame);
+                tracker.note(frame.journal_end);
+                conn.handle_frame(frame);
             }
             Ok(Ok(None)) => return "the peer closed the stream".into(),
             Ok(Err(status)) => return status.message().to_owned(),
             Err(_) => {
-                silences += 1;
-                if is_lead && silences == 1 {
+                timeouts_in_a_row += 1;
+                if is_primary && timeouts_in_a_row == 1 {
                     tracing::warn!(node = %node.id, "the node is not responding; waiting for it");
-                    inner.set_present(node, false);
-                    node.silences.send_modify(|count| *count += 1);
+                    inner.set_reachable(node, false);
+                    node.outages.send_modify(|count| *count += 1);
                 }
-                if silences >= silences_max {
-                    if is_lead {
+                if timeouts_in_a_row >= timeouts_max {
+                    if is_primary {
                         node.reset.notify_waiters();
                     }
                     return TIMED_OUT.into();

@@ -6,8 +6,8 @@
 //! streams for its requests, and the responses come back on the same stream.
 //!
 //! For example, a leader's append request takes this path:
-//! 1. `transport` finds the peer, and `lanes` picks the stream. It runs on the same thread as the
-//!    range's replica, at both ends.
+//! 1. `transport` finds the peer, and `lanes` picks one of the streams to it. That stream runs on
+//!    the same thread as the range's replica, at both ends.
 //! 2. `outbox` packs the request into a frame, within the flow control of `credits` and `window`.
 //! 3. On the peer, `serve` passes it to the replica through [`InboundHandler`], and sends the
 //!    response.
@@ -22,11 +22,12 @@
 //!   or replaced by an older copy, or before the peers have accepted this node ([`PeerVerdict`]).
 //! * A replica that does not consume its requests delays no other replica's.
 //! * Every wait ends: with a response, at a timeout, or when its stream breaks.
-//! * A connection is closed when nothing arrives, never for being slow (`silence.rs`).
+//! * A connection is closed when nothing arrives, never for being slow (`timeouts.rs`).
 
 mod addresses;
 mod agreement;
-mod cadence;
+mod clock_offset;
+mod clone_probe;
 mod cluster;
 mod conn;
 mod credits;
@@ -34,24 +35,25 @@ mod inbound;
 mod introduce;
 mod lanes;
 mod link;
-mod originals;
 mod outbox;
-mod pace;
 mod pieces;
 mod port;
 mod round_trips;
 mod serve;
 mod service;
-mod silence;
 mod snapshot;
+mod snapshot_rate;
+mod ticker;
+mod timeouts;
 mod transport;
-mod walls;
 mod window;
 
 pub use agreement::ClusterClock;
-pub use inbound::{InboundHandler, InboundSession, Route, SnapshotSink, busy, unknown_replica};
+pub use inbound::{
+    InboundHandler, InboundSession, Route, SnapshotSink, busy_refusal, unknown_replica,
+};
 pub use introduce::PeerVerdict;
-pub use pace::SyncTotals;
 pub use service::PeerService;
 pub(crate) use service::SharedListener;
+pub use snapshot_rate::JournalSyncStats;
 pub use transport::{Transport, TransportDeps, TransportOptions, reactor_of};

@@ -6,7 +6,8 @@
 //!
 //! A *session* carries the append requests from one leader to one follower. Sessions are served
 //! round-robin. A request larger than a frame is sent in *pieces*, so that other sessions can send
-//! in between. All sessions wait while the stream's [`Window`] of bytes in flight is full.
+//! in between. All sessions wait while the stream's [`CongestionWindow`] of bytes in flight is
+//! full.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -27,10 +28,10 @@ use holdfast_wire::peer::v1::{
 use prost::Message as _;
 use tokio::sync::mpsc;
 
-use super::cadence::Cadence;
-use super::conn::Forward;
-use super::credits::{Credits, Grant};
-use super::window::Window;
+use super::conn::QueuedForward;
+use super::credits::{CreditState, Credits};
+use super::ticker::AlignedTicker;
+use super::window::CongestionWindow;
 
 /// A frame is closed once it holds this many bytes, or fewer on a slow link; a larger message
 /// travels alone.
@@ -52,15 +53,15 @@ fn timer(wait: Duration) -> Timer {
 
 /// An entry in the queue of a stream.
 #[derive(Debug)]
-pub(super) enum Item {
+pub(super) enum OutboxItem {
     /// Goes out at once.
     Message(Message),
     /// A client's operation that is forwarded. Goes out at once, unless its caller has gone.
-    Forward(Forward),
+    Forward(QueuedForward),
     /// Starts the timer: the first heartbeat waits in [`HeartbeatBatch`].
     HeartbeatBatch,
     /// A replication session begins.
-    Session(SessionOut),
+    Session(SessionSender),
 }
 
 /// Heartbeats that wait to share a frame.
@@ -92,24 +93,24 @@ impl Envelope {
 
 /// The sending half of one replication session.
 #[derive(Debug)]
-pub(super) struct SessionOut {
+pub(super) struct SessionSender {
     pub(super) envelope: Envelope,
     pub(super) requests: mpsc::Receiver<Box<AppendRequest>>,
     /// Flow control: each request takes a credit, and its response returns it.
     pub(super) credits: Arc<Credits>,
-    pub(super) window: Arc<Window>,
+    pub(super) window: Arc<CongestionWindow>,
     /// The unsent rest of a request that is sent in pieces.
     pub(super) rest: Bytes,
     pub(super) has_ended: bool,
 }
 
-impl SessionOut {
+impl SessionSender {
     /// Creates a session whose messages carry `envelope`.
     pub(super) fn new(
         envelope: Envelope,
         requests: mpsc::Receiver<Box<AppendRequest>>,
         credits: Arc<Credits>,
-        window: Arc<Window>,
+        window: Arc<CongestionWindow>,
     ) -> Self {
         Self { envelope, requests, credits, window, rest: Bytes::new(), has_ended: false }
     }
@@ -138,7 +139,7 @@ impl SessionOut {
     }
 }
 
-impl Stream for SessionOut {
+impl Stream for SessionSender {
     type Item = Message;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Message>> {
@@ -151,8 +152,8 @@ impl Stream for SessionOut {
         }
         let request = match self.credits.poll_ready(context) {
             Poll::Pending => return Poll::Pending,
-            Poll::Ready(Grant::End) => None,
-            Poll::Ready(Grant::Go) => match self.requests.poll_recv(context) {
+            Poll::Ready(CreditState::Cancelled) => None,
+            Poll::Ready(CreditState::Available) => match self.requests.poll_recv(context) {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(request) => request,
             },
@@ -173,18 +174,18 @@ pub(super) struct OutboxOptions {
     /// Longest wait of a heartbeat for other messages.
     pub(super) heartbeat_batch: Duration,
     /// An empty frame is sent if nothing went out between two ticks.
-    pub(super) ping: Cadence,
+    pub(super) ping: AlignedTicker,
 }
 
 /// The stream of frames that gRPC sends.
 pub(super) struct Outbox {
-    items: mpsc::Receiver<Item>,
+    items: mpsc::Receiver<OutboxItem>,
     heartbeats: HeartbeatBatch,
-    sessions: FairStreams<SessionOut>,
+    sessions: FairStreams<SessionSender>,
     /// Messages that did not fit into the last frame.
     ready: VecDeque<Message>,
     hello: Option<Hello>,
-    window: Arc<Window>,
+    window: Arc<CongestionWindow>,
     heartbeat_timer: Option<Timer>,
     ping_timer: Timer,
     has_sent_since_ping: bool,
@@ -193,10 +194,10 @@ pub(super) struct Outbox {
 
 impl Outbox {
     pub(super) fn new(
-        items: mpsc::Receiver<Item>,
+        items: mpsc::Receiver<OutboxItem>,
         heartbeats: HeartbeatBatch,
         hello: Hello,
-        window: Arc<Window>,
+        window: Arc<CongestionWindow>,
         options: OutboxOptions,
     ) -> Self {
         Self {
@@ -223,18 +224,18 @@ impl Outbox {
                 None => std::pin::pin!(next).poll(context),
             });
             match item {
-                Some(Item::Message(message)) => self.put(frame, message),
-                Some(Item::Forward(forward)) => {
+                Some(OutboxItem::Message(message)) => self.put(frame, message),
+                Some(OutboxItem::Forward(forward)) => {
                     if let Some(message) = forward.dequeue() {
                         self.put(frame, message);
                     }
                 }
-                Some(Item::HeartbeatBatch) => {
+                Some(OutboxItem::HeartbeatBatch) => {
                     if self.heartbeat_timer.is_none() {
                         self.heartbeat_timer = Some(timer(self.options.heartbeat_batch));
                     }
                 }
-                Some(Item::Session(session)) => {
+                Some(OutboxItem::Session(session)) => {
                     let open = session.message(Body::SessionOpen(SessionOpen {}));
                     self.put(frame, open);
                     self.sessions.push(session);
@@ -397,10 +398,10 @@ mod tests {
     use super::*;
 
     struct Rig {
-        items: mpsc::Sender<Item>,
+        items: mpsc::Sender<OutboxItem>,
         heartbeats: HeartbeatBatch,
         outbox: Outbox,
-        window: Arc<Window>,
+        window: Arc<CongestionWindow>,
     }
 
     async fn rig() -> Rig {
@@ -408,9 +409,9 @@ mod tests {
         let heartbeats = HeartbeatBatch::default();
         let options = OutboxOptions {
             heartbeat_batch: Duration::from_millis(20),
-            ping: Cadence::new(Duration::from_millis(250)),
+            ping: AlignedTicker::new(Duration::from_millis(250)),
         };
-        let window = Arc::new(Window::new(Arc::new(SimClock::new(SimTime::new()))));
+        let window = Arc::new(CongestionWindow::new(Arc::new(SimClock::new(SimTime::new()))));
         window.set_acknowledging(true);
         let (waiting, hello) = (heartbeats.clone(), Hello::default());
         let mut outbox = Outbox::new(receiver, waiting, hello, window.clone(), options);
@@ -431,8 +432,8 @@ mod tests {
         let (sender, requests) = mpsc::channel(SESSION_TEST_CAPACITY);
         let credits = Arc::new(Credits::new(Arc::default()));
         let window = rig.window.clone();
-        let out = SessionOut::new(Envelope::of(&numbered(7)), requests, credits.clone(), window);
-        rig.items.try_send(Item::Session(out)).unwrap();
+        let out = SessionSender::new(Envelope::of(&numbered(7)), requests, credits.clone(), window);
+        rig.items.try_send(OutboxItem::Session(out)).unwrap();
         (sender, credits)
     }
 
@@ -440,7 +441,7 @@ mod tests {
 
     #[test]
     fn sessions_and_messages_hold_no_room_for_operations_of_clients() {
-        assert!(size_of::<SessionOut>() < 200);
+        assert!(size_of::<SessionSender>() < 200);
         // Each entry takes four messages, and each is moved several times at both ends.
         assert!(size_of::<Message>() <= 128, "{} bytes", size_of::<Message>());
     }
@@ -451,7 +452,7 @@ mod tests {
         let (sender, _) = session(&rig);
         sender.try_send(append(10)).unwrap();
         sender.try_send(append(10)).unwrap();
-        rig.items.try_send(Item::Message(numbered(1))).unwrap();
+        rig.items.try_send(OutboxItem::Message(numbered(1))).unwrap();
         let frame = rig.outbox.next().await.unwrap();
         assert_eq!(frame.messages.len(), 4, "open, one message, two appends");
         assert!(poll_immediate(rig.outbox.next()).await.is_none());
@@ -512,7 +513,7 @@ mod tests {
             sent_bytes = frame.unwrap().sent_bytes.max(sent_bytes);
         }
         assert!(sent_bytes < FRAME_BYTES as u64, "{sent_bytes} bytes are under way");
-        rig.items.try_send(Item::Message(numbered(1))).unwrap();
+        rig.items.try_send(OutboxItem::Message(numbered(1))).unwrap();
         assert_eq!(rig.outbox.next().await.unwrap().messages, [numbered(1)]);
         rig.window.arrived(sent_bytes);
         assert!(poll_immediate(rig.outbox.next()).await.is_some());
@@ -560,14 +561,14 @@ mod tests {
     async fn heartbeats_wait_for_company_but_not_for_long() {
         let mut rig = rig().await;
         rig.heartbeats.lock().extend([numbered(1), numbered(2)]);
-        rig.items.try_send(Item::HeartbeatBatch).unwrap();
+        rig.items.try_send(OutboxItem::HeartbeatBatch).unwrap();
         assert!(poll_immediate(rig.outbox.next()).await.is_none());
         let started = Deadline::after(HOUR);
         assert_eq!(rig.outbox.next().await.unwrap().messages.len(), 2);
         assert!(since(started) <= Duration::from_millis(21));
         rig.heartbeats.lock().push(numbered(3));
-        rig.items.try_send(Item::HeartbeatBatch).unwrap();
-        rig.items.try_send(Item::Message(numbered(4))).unwrap();
+        rig.items.try_send(OutboxItem::HeartbeatBatch).unwrap();
+        rig.items.try_send(OutboxItem::Message(numbered(4))).unwrap();
         assert_eq!(poll_immediate(rig.outbox.next()).await.unwrap().unwrap().messages.len(), 2);
     }
 

@@ -17,12 +17,12 @@ const BACKLOG_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The unsent parts of large responses, with their IDs. They are sent one after another.
 #[derive(Default)]
-pub(super) struct Backlog {
+pub(super) struct ResponseBacklog {
     responses: VecDeque<(u64, Bytes)>,
     bytes: usize,
 }
 
-impl Backlog {
+impl ResponseBacklog {
     pub(super) fn is_full(&self) -> bool {
         self.bytes >= BACKLOG_BYTES_MAX
     }
@@ -47,9 +47,9 @@ impl Backlog {
 
 /// The buffer in which the pieces of one message are reassembled.
 #[derive(Debug, Default)]
-pub(super) struct Assembly(Vec<u8>);
+pub(super) struct Reassembler(Vec<u8>);
 
-impl Assembly {
+impl Reassembler {
     /// Adds a piece. After the last one, returns the body of the message or why it is invalid.
     pub(super) fn add(&mut self, piece: &Piece) -> Option<Result<Body, String>> {
         if self.0.is_empty() {
@@ -97,7 +97,7 @@ mod tests {
         let message =
             Message { id: 7, body: Some(Body::Append(request.into())), ..Message::default() };
         let encoded = message.encode_to_vec();
-        let mut assembly = Assembly::default();
+        let mut assembly = Reassembler::default();
         for bytes in encoded.chunks(700_000).map(Bytes::copy_from_slice) {
             assert_eq!(assembly.add(&Piece { bytes, last: false }), None);
         }

@@ -18,7 +18,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tonic::codegen::Service;
 
 use super::service::PeerService;
-use super::silence::{Monitored, PING_INTERVAL, PING_TIMEOUT};
+use super::timeouts::{IdleTimeoutStream, PING_INTERVAL, PING_TIMEOUT};
 use super::transport::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES, STREAMS_MAX};
 
 /// Runs the requests of a connection on its reactor.
@@ -49,9 +49,9 @@ fn serve(stream: Stream, server: PeerServer<PeerService>) {
         request.extensions_mut().insert(extension.clone());
         server.clone().call(request)
     });
-    // `following` moves the socket to the chosen reactor. `Monitored` fails the connection if its
-    // first byte takes longer than `OPENING_MAX`, or if nothing arrives for some seconds later on.
-    let stream = Monitored::new(stream.following(affinity.clone()), net::OPENING_MAX);
+    // `following` moves the socket to the chosen reactor. The connection fails if its first byte
+    // takes longer than `OPENING_MAX`, or if nothing arrives for some seconds later on.
+    let stream = IdleTimeoutStream::new(stream.following(affinity.clone()), net::OPENING_MAX);
     let connection = http2::Builder::new(Executor(affinity.clone()))
         .timer(TokioTimer::new())
         .initial_stream_window_size(STREAM_WINDOW_BYTES)

@@ -1,4 +1,4 @@
-//! Measures the round-trip time to a peer, on the stream that is always open (the lead stream).
+//! Measures the round-trip time to a peer, on the stream that is always open (the primary stream).
 //!
 //! The probe is an empty batch of heartbeats, to which the peer responds without using its disk. It
 //! is sent when the thread wakes up for its pings anyway. TCP hides a lost packet behind a
@@ -15,10 +15,10 @@ use holdfast_wire::peer::v1::SharedHeartbeat;
 use holdfast_wire::peer::v1::message::Body;
 use holdfast_wire::v1::RoundTrip;
 
-use super::conn::{Conn, Urgency};
+use super::conn::{PeerStream, Urgency};
 use super::link::PeerNode;
-use super::transport::Inner;
-use crate::recent::Recent;
+use super::transport::TransportState;
+use crate::recent::RecentLatencies;
 
 /// Interval between two probes.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -30,10 +30,14 @@ const SAMPLES: usize = 30;
 const OUTLIERS: usize = SAMPLES / 5;
 
 /// The round trips to one node. They outlast a connection, since a lossy link loses many.
-pub(super) type RoundTrips = Recent<SAMPLES>;
+pub(super) type RoundTrips = RecentLatencies<SAMPLES>;
 
 /// Sends one probe at a time, so that a pause of either node yields only one long sample.
-pub(super) async fn measure(inner: &Inner, node: &PeerNode, conn: &Arc<Conn>) -> Infallible {
+pub(super) async fn measure(
+    inner: &TransportState,
+    node: &PeerNode,
+    conn: &Arc<PeerStream>,
+) -> Infallible {
     // The probe is for the node as a whole, so the range and the replicas are dummies.
     let (from, to) = (ReplicaId(0), ReplicaId(0));
     let to = PeerAddress { cluster: inner.cluster(), range: RangeId(0), from, to, node: node.id };
@@ -41,7 +45,7 @@ pub(super) async fn measure(inner: &Inner, node: &PeerNode, conn: &Arc<Conn>) ->
         inner.pings.every(INTERVAL).tick().await;
         let began = inner.clock.monotonic();
         let probe = Body::SharedHeartbeat(SharedHeartbeat::default());
-        if conn.call(&to, probe, Urgency::Now, PROBE_TIMEOUT).await.is_ok() {
+        if conn.call(&to, probe, Urgency::Immediate, PROBE_TIMEOUT).await.is_ok() {
             node.recent_round_trips.lock().push(inner.clock.monotonic().saturating_sub(began));
         }
     }
@@ -50,6 +54,6 @@ pub(super) async fn measure(inner: &Inner, node: &PeerNode, conn: &Arc<Conn>) ->
 /// Summarizes the round trips to `node`; `None` while there are too few.
 pub(super) fn summary(node: NodeId, samples: &RoundTrips) -> Option<RoundTrip> {
     let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-    let time_us = micros(samples.max_without(OUTLIERS)?);
+    let time_us = micros(samples.max_without_outliers(OUTLIERS)?);
     Some(RoundTrip { node_id: node.0, time_us, min_us: micros(samples.min()?) })
 }

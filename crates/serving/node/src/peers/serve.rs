@@ -1,13 +1,13 @@
 //! The server side of one stream from a peer: reads frames of requests, and yields frames of
 //! responses.
 //!
-//! [`Serve`] is the response stream, and reads the requests itself whenever it is polled. A request
-//! that completes at once therefore needs no switch between tasks. It also drives all replication
-//! *sessions*, each of which carries the append requests from one leader to one follower. The
-//! entries of a frame reach their replicas in one poll, and after a sync their responses are
-//! collected in one poll.
+//! [`StreamServer`] is the response stream, and reads the requests itself whenever it is polled. A
+//! request that completes at once therefore needs no switch between tasks. It also drives all
+//! replication *sessions*, each of which carries the append requests from one leader to one
+//! follower. The entries of a frame reach their replicas in one poll, and after a sync their
+//! responses are collected in one poll.
 //!
-//! A large message travels in *pieces*. The *lead stream* is the one stream that a peer always
+//! A large message travels in *pieces*. The *primary stream* is the one stream that a peer always
 //! keeps open, and whose pings show that this node is reachable.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -34,12 +34,12 @@ use prost::Message as _;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use super::cadence::Cadence;
 use super::credits::SESSION_CREDITS;
-use super::inbound::{InboundHandler, Route, busy};
-use super::link::is_lead;
+use super::inbound::{InboundHandler, Route, busy_refusal};
+use super::link::is_primary;
 use super::outbox::{Envelope, FRAME_BYTES, FrameBuilder, message_bytes};
-use super::pieces::{Assembly, Backlog, PIECE_BYTES};
+use super::pieces::{PIECE_BYTES, Reassembler, ResponseBacklog};
+use super::ticker::AlignedTicker;
 
 /// Requests of one stream that may be in progress at once.
 const REQUESTS_MAX: usize = 8_192;
@@ -50,7 +50,7 @@ const FRAMES_PER_POLL: usize = 8;
 /// The same on a stream for reads. On a congested link, the next poll comes only after a piece of a
 /// large response has been sent, and the small reads that arrive meanwhile must not pile up.
 const READ_FRAMES_PER_POLL: usize = 1_024;
-/// After this many ping intervals without a frame from the peer, the lead stream stops sending
+/// After this many ping intervals without a frame from the peer, the primary stream stops sending
 /// pings. The peer sends a frame at least every second interval. If only its packets are lost,
 /// pings would make it believe that its requests arrive.
 const UNHEARD_PINGS_MAX: u32 = 4;
@@ -99,11 +99,11 @@ fn limit_size(response: ForwardResponse) -> ForwardResponse {
 struct SessionRequests {
     sender: mpsc::Sender<Box<AppendRequest>>,
     /// The part received of a request that is sent in pieces.
-    pieces: Assembly,
+    pieces: Reassembler,
 }
 
 /// One stream being served; ends when the caller's half ends or breaks.
-pub(super) struct Serve<S> {
+pub(super) struct StreamServer<S> {
     frames: S,
     /// Delivers Raft messages to the local replicas.
     inbound: Arc<dyn InboundHandler>,
@@ -120,24 +120,24 @@ pub(super) struct Serve<S> {
     /// The reads among `requests`, which the caller can cancel.
     reads: BTreeMap<u64, AbortHandle>,
     /// The unsent pieces of large responses.
-    backlog: Backlog,
+    backlog: ResponseBacklog,
     /// The caller reports how many bytes it has sent, and gets that count back once they have
     /// arrived. This is the count to return next; 0 if none is due.
     arrived_bytes: u64,
     /// The greeting that opens the response stream, until it is sent.
     hello: Option<Hello>,
     /// The interval of pings.
-    ping: Cadence,
+    ping: AlignedTicker,
     ping_timer: Timer,
     has_sent_since_ping: bool,
     /// Ping intervals that have ended since the last frame of the caller.
     unheard_pings: u32,
-    /// Whether this is the lead stream, by which the peer detects that this node is reachable. On
-    /// the others, one frame may take seconds.
-    is_lead: bool,
+    /// Whether this is the primary stream, by which the peer detects that this node is reachable.
+    /// On the others, one frame may take seconds.
+    is_primary: bool,
 }
 
-impl<S> Serve<S>
+impl<S> StreamServer<S>
 where
     S: Stream<Item = Result<Frame, Status>> + Unpin,
 {
@@ -147,7 +147,7 @@ where
         (inbound, forward): (Arc<dyn InboundHandler>, Arc<dyn ForwardHandler>),
         node: NodeId,
         hello: Hello,
-        ping: Cadence,
+        ping: AlignedTicker,
     ) -> Self {
         Self {
             frames,
@@ -160,9 +160,9 @@ where
             ready: VecDeque::new(),
             is_for_reads: hello.class() == Class::Read,
             reads: BTreeMap::new(),
-            backlog: Backlog::default(),
+            backlog: ResponseBacklog::default(),
             arrived_bytes: 0,
-            is_lead: is_lead(hello.from_reactor as usize, hello.class()),
+            is_primary: is_primary(hello.from_reactor as usize, hello.class()),
             hello: Some(hello),
             ping,
             ping_timer: ping.tick(),
@@ -211,7 +211,7 @@ where
             | Body::Vote(_)
             | Body::Transfer(_)
             | Body::ReadIndex(_)) => {
-                self.request(message, |this| this.inbound.request(route, body));
+                self.request(message, |this| this.inbound.handle_request(route, body));
             }
             Body::Forward(request) => self.request(message, |this| this.forward(*request)),
             // Responses are not valid in this direction, and are ignored.
@@ -220,10 +220,10 @@ where
     }
 
     fn open(&mut self, route: Route, envelope: Message) {
-        match self.inbound.session(route, SESSION_CREDITS) {
+        match self.inbound.open_session(route, SESSION_CREDITS) {
             Ok(session) => {
                 let requests =
-                    SessionRequests { sender: session.requests, pieces: Assembly::default() };
+                    SessionRequests { sender: session.requests, pieces: Reassembler::default() };
                 self.sessions.insert(envelope.id, requests);
                 let envelope = Envelope::of(&envelope);
                 let responses = Some(session.responses);
@@ -275,7 +275,7 @@ where
         serve: impl FnOnce(&Self) -> BoxFuture<'static, Body>,
     ) {
         if self.requests.len() >= REQUESTS_MAX {
-            let body = Some(Body::Refusal(busy("too many requests are in flight")));
+            let body = Some(Body::Refusal(busy_refusal("too many requests are in flight")));
             self.ready.push_back(Message { body, ..envelope });
             return;
         }
@@ -327,7 +327,7 @@ where
     fn with_disk(&self, frame: Frame) -> Frame {
         let refuses_imports = self.inbound.refuses_imports();
         let frame = Frame { lacks_inodes: self.inbound.lacks_inodes(), refuses_imports, ..frame };
-        let room = self.inbound.room().into();
+        let room = self.inbound.space_level().into();
         let disk_hangs = self.inbound.does_disk_hang();
         let flushes_fail = self.inbound.do_flushes_fail();
         Frame { room, disk_hangs, flushes_fail, ..frame }
@@ -336,7 +336,7 @@ where
     fn poll_ping(&mut self, context: &mut Context<'_>, frame: &mut FrameBuilder) {
         while self.ping_timer.as_mut().poll(context).is_ready() {
             self.unheard_pings = self.unheard_pings.saturating_add(1);
-            let is_unheard = self.is_lead && self.unheard_pings > UNHEARD_PINGS_MAX;
+            let is_unheard = self.is_primary && self.unheard_pings > UNHEARD_PINGS_MAX;
             if !self.has_sent_since_ping && !is_unheard {
                 frame.force();
             }
@@ -346,7 +346,7 @@ where
     }
 }
 
-impl<S> Stream for Serve<S>
+impl<S> Stream for StreamServer<S>
 where
     S: Stream<Item = Result<Frame, Status>> + Unpin,
 {
@@ -405,7 +405,7 @@ mod tests {
     struct Prompt;
 
     impl InboundHandler for Prompt {
-        fn session(&self, _: Route, capacity: usize) -> Result<InboundSession, Refusal> {
+        fn open_session(&self, _: Route, capacity: usize) -> Result<InboundSession, Refusal> {
             let (requests, taken) = mpsc::channel(capacity);
             let response = |request: Box<AppendRequest>| AppendResponse {
                 log_id: request.prev,
@@ -415,11 +415,11 @@ mod tests {
             Ok(InboundSession { requests, responses })
         }
 
-        fn request(&self, _: Route, _: Body) -> BoxFuture<'static, Body> {
+        fn handle_request(&self, _: Route, _: Body) -> BoxFuture<'static, Body> {
             Box::pin(pending())
         }
 
-        fn offer(
+        fn handle_snapshot_offer(
             &self,
             _: NodeId,
             _: SnapshotHeader,
@@ -427,7 +427,7 @@ mod tests {
             Box::pin(pending())
         }
 
-        fn snapshot(
+        fn begin_snapshot(
             &self,
             _: NodeId,
             _: SnapshotHeader,
@@ -468,9 +468,9 @@ mod tests {
         let appended = (0..RANGES).map(|id| message(id, Body::Append(append(id).into())));
         let frame = Frame { messages: opened.chain(appended).collect(), ..Frame::default() };
         let frames = stream::iter([Ok(frame)]).chain(stream::pending());
-        let (hello, hour) = (Hello::default(), Cadence::new(Duration::from_secs(3_600)));
+        let (hello, hour) = (Hello::default(), AlignedTicker::new(Duration::from_secs(3_600)));
         let mut serve =
-            Serve::new(frames, (Arc::new(Prompt), Arc::new(Prompt)), NodeId(2), hello, hour);
+            StreamServer::new(frames, (Arc::new(Prompt), Arc::new(Prompt)), NodeId(2), hello, hour);
         assert!(serve.next().await.unwrap().unwrap().hello.is_some());
         let session_responses = serve.next().now_or_never().expect("no other task has to run");
         let mut session_responses = session_responses.unwrap().unwrap().messages;
@@ -491,9 +491,9 @@ mod tests {
         });
         let frames = stream::iter(frames).map(Ok).chain(stream::pending());
         let hello = Hello { class: Class::Read.into(), ..Hello::default() };
-        let hour = Cadence::new(Duration::from_secs(3_600));
+        let hour = AlignedTicker::new(Duration::from_secs(3_600));
         let mut serve =
-            Serve::new(frames, (Arc::new(Prompt), Arc::new(Prompt)), NodeId(2), hello, hour);
+            StreamServer::new(frames, (Arc::new(Prompt), Arc::new(Prompt)), NodeId(2), hello, hour);
         assert!(serve.next().await.unwrap().unwrap().hello.is_some());
         assert!(serve.next().now_or_never().is_none());
         assert_eq!(serve.reads.len(), 100);

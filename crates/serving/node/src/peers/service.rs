@@ -5,11 +5,10 @@
 //! other methods check the sender, and delegate to the replicas, the request router or the
 //! cluster's control loops. A *reactor* is a thread that runs replicas and connections.
 //!
-//! A *store id* identifies a data directory. A *start* is one run of a node's process, with a boot
-//! counter and a random boot id. Nodes remember each other's starts, to detect a data directory
-//! that was rolled back or copied. An `Introduction` is what a peer states of itself in a
-//! handshake: these IDs, its earlier starts and its address. The *fence* is this node's record of
-//! the nodes that a disaster recovery has declared lost.
+//! The handshake detects a data directory that was wiped, rolled back or copied. A peer reports the
+//! random ID of its directory (the *store id*), and a counter and a random *boot id* for each
+//! recent start of its process. This node refuses the peer if that contradicts what it remembers,
+//! or if a disaster recovery has declared the peer lost.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -30,11 +29,11 @@ use holdfast_wire::v1::{MapResponse, StatusResponse};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::introduce::{self, PROTOCOL_VERSION, PeerVerdict};
-use super::serve::Serve;
+use super::serve::StreamServer;
 use super::snapshot;
-use super::transport::{Inner, Transport};
+use super::transport::{Transport, TransportState};
 use super::{link, port};
-use crate::identity::Introduction;
+use crate::identity::ReportedIdentity;
 
 /// A stream whose first frame does not come within this time is closed.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,7 +42,7 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub struct PeerService {
     /// The state of the transport.
-    inner: Arc<Inner>,
+    inner: Arc<TransportState>,
     /// The cluster's control loops.
     system: Arc<dyn SystemHandler>,
     /// The request router, which executes forwarded client operations.
@@ -63,7 +62,7 @@ impl PeerService {
     /// Serves `listener` on every reactor until the tasks stop.
     pub fn serve(self, listener: Arc<dyn Listener>, tasks: &Tasks) {
         let reactors = self.inner.reactors.clone();
-        let storing = introduce::store_known(self.inner.clone(), tasks.stop_signal());
+        let storing = introduce::persist_peer_records(self.inner.clone(), tasks.stop_signal());
         tasks.spawn_on(reactors.handle(0), storing);
         for reactor in 0..reactors.len() {
             let listener = Box::new(SharedListener(listener.clone()));
@@ -114,7 +113,7 @@ impl PeerService {
         }
         let store = StoreId::from_bytes(&request.store_id)
             .ok_or_else(|| Status::invalid_argument("the store id must be 16 bytes long"))?;
-        let peer = Introduction {
+        let peer = ReportedIdentity {
             node: NodeId(request.from_node),
             store,
             boot_counter: request.boot_counter,
@@ -132,17 +131,16 @@ impl PeerService {
         if let Some(reason) = lost.or_else(|| self.system.refusal(node)) {
             return Ok(reason);
         }
-        // `meet` compares the introduction with the starts that this node remembers, and stores it
-        // unless it is refused. `known` is what the peer remembers of other nodes.
-        match self.inner.meet(peer, request.known.clone()).await {
+        // `known` is what the peer remembers of other nodes.
+        match self.inner.admit_peer(peer, request.known.clone()).await {
             Ok(()) => {
-                self.inner.note_arrival(node);
+                self.inner.note_contact(node);
                 if let Ok(node) = self.inner.node(node) {
                     node.note_address(&request.peer_address);
                 }
                 Ok(String::new())
             }
-            Err(error) if error.refuses() == Some(node) => {
+            Err(error) if error.refused_node() == Some(node) => {
                 tracing::error!(%node, %error, "refused to admit the node");
                 Ok(error.to_string())
             }
@@ -167,7 +165,7 @@ impl PeerService {
         }
         self.check_sender(hello.from_node)?;
         let node = NodeId(hello.from_node);
-        if !self.inner.identity.knows(node, &hello.store_id, hello.boot_id) {
+        if !self.inner.identity.has_start(node, &hello.store_id, hello.boot_id) {
             return Err(Status::failed_precondition(
                 "the sender has not completed the handshake yet",
             ));
@@ -209,7 +207,7 @@ impl Peer for PeerService {
         Ok(Response::new(wire::HandshakeResponse {
             cluster_id: membership.map(|(c, _)| c.to_bytes().to_vec().into()).unwrap_or_default(),
             node_id,
-            store_id: self.inner.identity.store().to_bytes().to_vec().into(),
+            store_id: self.inner.identity.store_id().to_bytes().to_vec().into(),
             boot_counter: self.inner.identity.boot_counter(),
             boot_id: self.inner.identity.boot_id(),
             protocol_version: PROTOCOL_VERSION,
@@ -218,7 +216,7 @@ impl Peer for PeerService {
             node: Some(holdfast_wire::v1::Node { id: node_id, ..self.inner.description.clone() }),
             map_revision: self.system.map_revision(),
             refusal,
-            known: self.inner.identity.known(),
+            known: self.inner.identity.known_nodes(),
             is_draining: !self.system.can_lead_more(),
             starts: self.inner.identity.starts(),
             ports: self.inner.ports.get().cloned().unwrap_or_default(),
@@ -254,21 +252,21 @@ impl Peer for PeerService {
         affinity.move_to(self.inner.reactors.handle(lane)).await;
         let own_hello = link::hello(&self.inner, node, lane, class);
         let handlers = (inbound.clone(), self.forward.clone());
-        let heard = self.inner.identity.hear(node, hello.boot_id);
-        let arrival = link::is_lead(lane, class).then(|| self.inner.note_arrival(node));
+        let tracker = self.inner.identity.track_journal_end(node, hello.boot_id);
+        let last_contact = link::is_primary(lane, class).then(|| self.inner.note_contact(node));
         let inner = self.inner.clone();
         let frames = frames.map(move |frame| {
             let frame = frame?;
-            if inner.identity.fence().refuses(node) {
+            if inner.identity.fence().is_declared_lost(node) {
                 return Err(Status::failed_precondition("the sender was declared lost"));
             }
-            heard.note(frame.journal_end);
-            arrival.iter().for_each(|at| at.store(inner.now_ms(), Ordering::Relaxed));
+            tracker.note(frame.journal_end);
+            last_contact.iter().for_each(|at| at.store(inner.now_ms(), Ordering::Relaxed));
             Ok(frame)
         });
         let ping = self.inner.ping(lane, class);
-        let served = Serve::new(frames, handlers, node, own_hello, ping);
-        let reporter = link::is_lead(lane, class).then(|| self.inner.clone());
+        let served = StreamServer::new(frames, handlers, node, own_hello, ping);
+        let reporter = link::is_primary(lane, class).then(|| self.inner.clone());
         let served = served.map_ok(move |frame| {
             let reach = reporter.as_ref().map(|inner| inner.own_reach());
             introduce::with_journal_end(wire::Frame { reach, ..frame }, &*inbound)
@@ -286,7 +284,7 @@ impl Peer for PeerService {
         let inbound = inbound.ok_or_else(|| Status::unavailable("this node is starting"))?;
         let header = request.into_inner();
         self.check_snapshot(&header)?;
-        let offer = inbound.offer(NodeId(header.from_node), header).await;
+        let offer = inbound.handle_snapshot_offer(NodeId(header.from_node), header).await;
         offer.map(Response::new).map_err(|refusal| Status::failed_precondition(refusal.reason))
     }
 
@@ -326,7 +324,7 @@ impl Peer for PeerService {
         &self,
         request: Request<wire::FoundRequest>,
     ) -> Result<Response<wire::FoundResponse>, Status> {
-        Ok(Response::new(self.system.found(request.into_inner()).await))
+        Ok(Response::new(self.system.bootstrap(request.into_inner()).await))
     }
 
     async fn join(

@@ -4,12 +4,9 @@
 //! it has from an earlier attempt. The sender then streams the header, the missing data and an end
 //! marker. The receiver responds once it has installed the snapshot.
 //!
-//! A [`Window`] limits the bytes in flight, so that chunks do not queue in front of heartbeats on a
-//! slow link.
-//!
-//! `Pace` is the permitted rate of all transfers, and a `Schedule` tracks how much of it one
-//! direction has used. `Inner` is the shared state of the node's transport. `silence::step` limits
-//! the wait for one response of a peer to `STEP_MAX`.
+//! A [`CongestionWindow`] limits the bytes in flight, so that chunks do not queue in front of
+//! heartbeats on a slow link. The [`SnapshotThrottle`] lowers the rate of all transfers while they
+//! slow down the disk.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -34,10 +31,10 @@ use tonic::{Code, Status, Streaming};
 use super::inbound::{InboundHandler, SnapshotSink};
 use super::introduce::handshake;
 use super::link::PeerNode;
-use super::pace::{Pace, Schedule};
-use super::silence::{self, STEP_MAX};
-use super::transport::{Inner, TransportOptions};
-use super::window::{COUNTS_MAX, Window};
+use super::snapshot_rate::{RateLimiters, SnapshotThrottle};
+use super::timeouts::{self, RESPONSE_TIMEOUT};
+use super::transport::{TransportOptions, TransportState};
+use super::window::{CongestionWindow, PENDING_ACKS_MAX};
 use holdfast_model::NodeId;
 
 /// Size of one chunk. Chunks are smaller on a slow link.
@@ -53,25 +50,25 @@ const DISK_BYTES_PER_SECOND: u64 = 4 * 1024 * 1024;
 #[derive(Debug)]
 pub(super) struct SnapshotLimits {
     /// Permits for outgoing snapshots.
-    pub(super) slots: Arc<Semaphore>,
+    pub(super) send_permits: Arc<Semaphore>,
     /// Permits for incoming snapshots.
-    pub(super) receiving: Arc<Semaphore>,
+    pub(super) receive_permits: Arc<Semaphore>,
     /// The current rate. It is lowered while snapshots slow down the syncs of the journal, the
     /// write-ahead log of all replicas.
-    pace: Mutex<Pace>,
+    throttle: Mutex<SnapshotThrottle>,
     /// The rate limiters of outgoing snapshots.
-    sent: Mutex<Schedule>,
+    sent: Mutex<RateLimiters>,
     /// Incoming snapshots are limited too, because several nodes may send at once, each at its own
     /// rate.
-    received: Mutex<Schedule>,
+    received: Mutex<RateLimiters>,
 }
 
 impl SnapshotLimits {
     pub(super) fn new(options: &TransportOptions) -> Self {
         Self {
-            slots: Arc::new(Semaphore::new(options.snapshots_out_max)),
-            receiving: Arc::new(Semaphore::new(options.snapshots_in_max)),
-            pace: Mutex::new(Pace::new(options.snapshot_bytes_per_second)),
+            send_permits: Arc::new(Semaphore::new(options.snapshots_out_max)),
+            receive_permits: Arc::new(Semaphore::new(options.snapshots_in_max)),
+            throttle: Mutex::new(SnapshotThrottle::new(options.snapshot_bytes_per_second)),
             sent: Mutex::default(),
             received: Mutex::default(),
         }
@@ -82,35 +79,41 @@ impl super::Transport {
     /// Returns the percentage of their configured rates that snapshots and backups may use now.
     pub(crate) fn background_percent(&self) -> u64 {
         sample_journal(&self.inner);
-        self.inner.snapshot_limits.pace.lock().percent()
+        self.inner.snapshot_limits.throttle.lock().percent()
     }
 }
 
 /// Adapts the rate to the journal's sync latency, if that is due. Returns whether the journal is
 /// filling up.
-fn sample_journal(inner: &Inner) -> bool {
+fn sample_journal(inner: &TransportState) -> bool {
     let now = inner.clock.monotonic();
     {
-        let pace = inner.snapshot_limits.pace.lock();
-        if !pace.is_due(now) {
-            return pace.is_log_filling();
+        let throttle = inner.snapshot_limits.throttle.lock();
+        if !throttle.is_due(now) {
+            return throttle.is_log_filling();
         }
     }
     // Reads the statistics of syncs without the lock, since they come from the journal and from
     // every replica.
-    let syncs = inner.inbound.get().map(|inbound| inbound.syncs());
-    let mut pace = inner.snapshot_limits.pace.lock();
+    let syncs = inner.inbound.get().map(|inbound| inbound.journal_sync_stats());
+    let mut throttle = inner.snapshot_limits.throttle.lock();
     if let Some(syncs) = syncs {
-        pace.adapt(now, syncs);
+        throttle.adapt(now, syncs);
     }
-    pace.is_log_filling()
+    throttle.is_log_filling()
 }
 
-/// Charges `bytes` to `schedule`, and waits as long as the rate requires. The wait is shorter if
+/// Charges `bytes` to `limiters`, and waits as long as the rate requires. The wait is shorter if
 /// the sender's journal is filling up (`log_fills`), because its truncation waits for the snapshot.
-async fn throttle(inner: &Inner, schedule: &Mutex<Schedule>, bytes: usize, log_fills: bool) {
+async fn throttle(
+    inner: &TransportState,
+    limiters: &Mutex<RateLimiters>,
+    bytes: usize,
+    log_fills: bool,
+) {
     let now = inner.clock.monotonic();
-    let wait = inner.snapshot_limits.pace.lock().book(&mut schedule.lock(), now, bytes, log_fills);
+    let wait =
+        inner.snapshot_limits.throttle.lock().charge(&mut limiters.lock(), now, bytes, log_fills);
     if !wait.is_zero() {
         holdfast_runtime::sleep(wait).await;
     }
@@ -119,7 +122,7 @@ async fn throttle(inner: &Inner, schedule: &Mutex<Schedule>, bytes: usize, log_f
 /// Sends one snapshot to `node`, or the rest of it after an earlier transfer. Dropping the future
 /// ends the transfer.
 pub(super) async fn send(
-    inner: &Arc<Inner>,
+    inner: &Arc<TransportState>,
     node: &PeerNode,
     header: SnapshotHeader,
     mut source: Box<dyn SnapshotSource>,
@@ -127,20 +130,20 @@ pub(super) async fn send(
     let address = node.address();
     let mut client = inner.dial(&address).map_err(PeerError::Unreachable)?;
     let attempt = handshake(inner, &mut client, inner.cluster(), node.id);
-    silence::step(attempt).await.map_err(PeerError::Unreachable)?;
+    timeouts::limit_response(attempt).await.map_err(PeerError::Unreachable)?;
     let offer = client.offer_snapshot(header.clone());
-    let offer = holdfast_runtime::timeout(STEP_MAX, offer).await;
+    let offer = holdfast_runtime::timeout(RESPONSE_TIMEOUT, offer).await;
     let offer = offer.map_err(|_| PeerError::Timeout)?.map_err(|status| refused(&status))?;
     source.resume(offer.into_inner().files);
-    let install_timeout = INSTALL_TIMEOUT + read_time(&header) + STEP_MAX;
+    let install_timeout = INSTALL_TIMEOUT + read_time(&header) + RESPONSE_TIMEOUT;
     let (chunks, receiver) = mpsc::channel(CHUNKS_AHEAD);
     let first = SnapshotChunk { body: Some(Body::Header(header)) };
-    let window = Window::new(inner.clock.clone());
+    let window = CongestionWindow::new(inner.clock.clone());
     window.set_acknowledging(true);
     // `pump` sends the chunks, and passes running totals of their bytes through `counts`. For each
     // total, `confirm` sends an empty request behind the chunks. Its response proves that they have
     // arrived, and frees the window.
-    let (counts, unconfirmed) = mpsc::channel(COUNTS_MAX);
+    let (counts, unconfirmed) = mpsc::channel(PENDING_ACKS_MAX);
     let confirming = confirm(client.clone(), unconfirmed, &window);
     let pump = async {
         tokio::select! {
@@ -158,7 +161,11 @@ pub(super) async fn send(
 /// The receiver does not acknowledge chunks. But a request on the same connection queues behind
 /// them, so its response serves as an acknowledgement. Every release rejects an empty report
 /// request at once.
-async fn confirm(client: PeerClient<Channel>, counts: mpsc::Receiver<u64>, window: &Window) {
+async fn confirm(
+    client: PeerClient<Channel>,
+    counts: mpsc::Receiver<u64>,
+    window: &CongestionWindow,
+) {
     let echo = |count| {
         let mut client = client.clone();
         async move {
@@ -167,7 +174,7 @@ async fn confirm(client: PeerClient<Channel>, counts: mpsc::Receiver<u64>, windo
             count
         }
     };
-    let mut arrived = ReceiverStream::new(counts).map(echo).buffered(COUNTS_MAX);
+    let mut arrived = ReceiverStream::new(counts).map(echo).buffered(PENDING_ACKS_MAX);
     while let Some(count) = arrived.next().await {
         window.arrived(count);
     }
@@ -205,18 +212,18 @@ fn refused(status: &Status) -> PeerError {
 }
 
 async fn pump(
-    inner: &Inner,
+    inner: &TransportState,
     first: SnapshotChunk,
     mut source: Box<dyn SnapshotSource>,
     chunks: mpsc::Sender<SnapshotChunk>,
-    window: &Window,
+    window: &CongestionWindow,
     counts: mpsc::Sender<u64>,
 ) -> Result<(), PeerError> {
     let mut next = first;
     loop {
         let is_last = matches!(next.body, Some(Body::End(_)));
         let bytes = next.encoded_len();
-        let sent = holdfast_runtime::timeout(STEP_MAX, chunks.send(next)).await;
+        let sent = holdfast_runtime::timeout(RESPONSE_TIMEOUT, chunks.send(next)).await;
         match sent {
             // The call has ended; its status says why.
             Ok(Err(_)) => return Ok(()),
@@ -255,12 +262,12 @@ async fn pump(
 
 /// Receives one snapshot, which must begin with its header.
 pub(super) async fn receive(
-    inner: &Inner,
+    inner: &TransportState,
     inbound: Arc<dyn InboundHandler>,
     mut chunks: Streaming<SnapshotChunk>,
     check: impl FnOnce(&SnapshotHeader) -> Result<(), Status>,
 ) -> Result<SnapshotResult, Status> {
-    let Ok(_slot) = inner.snapshot_limits.receiving.clone().try_acquire_owned() else {
+    let Ok(_slot) = inner.snapshot_limits.receive_permits.clone().try_acquire_owned() else {
         return Err(Status::resource_exhausted("too many snapshots are being received"));
     };
     let Some(Body::Header(header)) = next(&mut chunks).await? else {
@@ -272,14 +279,14 @@ pub(super) async fn receive(
     let refusal = |r: holdfast_wire::peer::v1::Refusal| Status::failed_precondition(r.reason);
     // A disk that hangs may block its own transfer, but must not hold the slots at both ends.
     let late = |_| Status::deadline_exceeded("timed out writing a snapshot chunk to disk");
-    let begun = holdfast_runtime::timeout(STEP_MAX, inbound.snapshot(node, header));
+    let begun = holdfast_runtime::timeout(RESPONSE_TIMEOUT, inbound.begin_snapshot(node, header));
     let mut sink = begun.await.map_err(late)?.map_err(refusal)?;
     loop {
         match next(&mut chunks).await? {
             Some(Body::Data(data)) => {
                 let (bytes, log_fills) = (data.bytes.len(), data.log_fills);
                 let writing = write(&inner.pool, sink, data);
-                let written = holdfast_runtime::timeout(STEP_MAX, writing);
+                let written = holdfast_runtime::timeout(RESPONSE_TIMEOUT, writing);
                 sink = written.await.map_err(late)??;
                 sample_journal(inner);
                 // This slows the sender down, because the window of its stream stays full
@@ -302,7 +309,7 @@ pub(super) async fn receive(
 }
 
 async fn next(chunks: &mut Streaming<SnapshotChunk>) -> Result<Option<Body>, Status> {
-    let chunk = holdfast_runtime::timeout(STEP_MAX, chunks.message())
+    let chunk = holdfast_runtime::timeout(RESPONSE_TIMEOUT, chunks.message())
         .await
         .map_err(|_| Status::deadline_exceeded("timed out waiting for a snapshot chunk"))??;
     Ok(chunk.and_then(|c| c.body))

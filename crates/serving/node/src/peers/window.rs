@@ -29,26 +29,26 @@ const WINDOW_BYTES_MIN: u64 = 256 * 1024;
 const WINDOW_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Bytes after which the next acknowledgement is requested.
 const ACK_INTERVAL_BYTES: u64 = 64 * 1024;
-/// Maximum number of byte counts that wait for their acknowledgement at once.
-pub(super) const COUNTS_MAX: usize = (WINDOW_BYTES_MAX / ACK_INTERVAL_BYTES) as usize + 1;
+/// Maximum number of acknowledgements that are outstanding at once.
+pub(super) const PENDING_ACKS_MAX: usize = (WINDOW_BYTES_MAX / ACK_INTERVAL_BYTES) as usize + 1;
 /// Frames that fill a window. Other ranges can send between any two of them.
 const FRAMES_PER_WINDOW: u64 = 4;
 
 /// The window of one stream, shared by its sending half and the reader of its responses.
-pub(super) struct Window {
+pub(super) struct CongestionWindow {
     clock: Arc<dyn Clock>,
     // The two halves are different tasks; held for a few additions.
     state: Mutex<WindowState>,
     waker: AtomicWaker,
 }
 
-impl std::fmt::Debug for Window {
+impl std::fmt::Debug for CongestionWindow {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Window").field("state", &*self.state.lock()).finish_non_exhaustive()
     }
 }
 
-impl Window {
+impl CongestionWindow {
     pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
         Self { clock, state: Mutex::new(WindowState::default()), waker: AtomicWaker::new() }
     }

@@ -31,7 +31,7 @@ use holdfast_replica::Hosted;
 use holdfast_wire::system::v1::ReplicaDescriptor;
 use tokio::sync::Notify;
 
-use super::{OPENING_MAX, Registry, RegistryError, parent_of, parsed};
+use super::{OPENING_MAX, Registry, RegistryError, parent_of, parse_range};
 
 /// Longest wait for a destruction. It then continues in the background, and the caller may retry.
 const DESTROY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -41,21 +41,21 @@ const DESTROY_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) struct RangeLocks {
     taken: Mutex<BTreeSet<RangeId>>,
     released: Notify,
-    creations: Mutex<Creations>,
+    creations: Mutex<PendingCreations>,
 }
 
 /// The number of creation requests in flight, and the replicas destroyed since the first of them
 /// began. If one of those were created again, it would never be destroyed a second time.
 #[derive(Debug, Default)]
-struct Creations {
+struct PendingCreations {
     in_flight: usize,
     destroyed: BTreeSet<GroupId>,
 }
 
 /// A guard that counts one creation request as in flight until it is dropped.
-pub struct Creation(Arc<RangeLocks>);
+pub struct CreationGuard(Arc<RangeLocks>);
 
-impl Drop for Creation {
+impl Drop for CreationGuard {
     fn drop(&mut self) {
         let mut creations = self.0.creations.lock();
         creations.in_flight -= 1;
@@ -95,9 +95,9 @@ impl RangeLocks {
         assert!(self.taken.lock().contains(&range), "a replica changes under its range's lock");
     }
 
-    fn begin_creation(self: &Arc<Self>) -> Creation {
+    fn begin_creation(self: &Arc<Self>) -> CreationGuard {
         self.creations.lock().in_flight += 1;
-        Creation(self.clone())
+        CreationGuard(self.clone())
     }
 
     /// Records that `group` was destroyed. Must be called while its range's lock is held.
@@ -116,7 +116,7 @@ impl RangeLocks {
 impl Registry {
     /// Begins a creation before the caller checks whether its replicas are still wanted: replicas
     /// destroyed from now on, until the result is dropped, are not created.
-    pub fn begin_creation(&self) -> Creation {
+    pub fn begin_creation(&self) -> CreationGuard {
         self.inner.range_locks.begin_creation()
     }
 
@@ -128,7 +128,7 @@ impl Registry {
     pub async fn create(&self, replicas: Vec<ReplicaDescriptor>) -> Result<(), RegistryError> {
         let mut checked = BTreeMap::new();
         for descriptor in replicas {
-            let range = parsed(&descriptor)?;
+            let range = parse_range(&descriptor)?;
             let group = GroupId { range: range.id, replica: ReplicaId(descriptor.replica_id) };
             self.check_new(group, &descriptor, &range)?;
             if checked.insert(range.id, (group, descriptor)).is_some() {
@@ -140,8 +140,8 @@ impl Registry {
         }
         let parents = checked.values().filter_map(|(_, one)| parent_of(one)).collect();
         let registry = self.clone();
-        // The *fence* is this node's record of disaster recoveries, which rebuild ranges that have
-        // lost their majority. `attempt` numbers the latest, to detect one that begins meanwhile.
+        // A disaster recovery rebuilds ranges that have lost their majority. `attempt` numbers the
+        // latest one, to detect one that begins meanwhile.
         let attempt = self.inner.deps.identity.fence().record().attempt;
         let creation = self.inner.range_locks.begin_creation();
         let creating = holdfast_runtime::spawn(async move {
@@ -300,7 +300,7 @@ impl Registry {
             registry.check_no_recovery_since(attempt)?;
             let destroying = async move {
                 let _lock = lock;
-                registry.destroy_here(group).await
+                registry.destroy_locked(group).await
             };
             holdfast_runtime::spawn(destroying).await.map_err(|_| RegistryError::Stopped)?
         };
@@ -308,7 +308,7 @@ impl Registry {
         destroyed.map_err(|_| RegistryError::Slow(group))?
     }
 
-    pub(super) async fn destroy_here(&self, group: GroupId) -> Result<(), RegistryError> {
+    pub(super) async fn destroy_locked(&self, group: GroupId) -> Result<(), RegistryError> {
         self.inner.range_locks.assert_taken(group.range);
         let store = &self.inner.store;
         let pool = &self.inner.deps.pool;
@@ -337,7 +337,7 @@ impl Registry {
         let removed = pool.run(move || registry.inner.store.remove_dir(group, is_kept));
         removed.await.map_err(|_| RegistryError::Stopped)??;
         // Before the journal is written: on a full disk, that write may need the space.
-        self.inner.removed.notify_one();
+        self.inner.replica_removed.notify_one();
         if store.journal.groups().contains(&group) {
             store.destroy_group(group).await?;
         }

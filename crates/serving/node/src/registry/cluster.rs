@@ -78,12 +78,12 @@ impl LocalReplicas for Registry {
 
     /// Returns free disk space as one of three levels: enough, scarce (other nodes should lead), or
     /// none (writes that add data are rejected).
-    fn room(&self) -> Room {
-        self.room()
+    fn space_level(&self) -> Room {
+        self.space_level()
     }
 
     /// Returns exact figures of disk space and health.
-    fn space(&self) -> Space {
+    fn disk_status(&self) -> Space {
         Space {
             // Bytes that can be written before the disk counts as full.
             room_bytes: self.room_bytes(),

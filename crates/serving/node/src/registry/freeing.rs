@@ -3,9 +3,9 @@
 //! log that all replicas share.
 //!
 //! A replica counts as destroyed, and its range (shard) can return to this node, once its directory
-//! has been renamed to `RANGE-REPLICA.gone` and the journal has dropped its log. Such directories
-//! are called *remains*. Each step here frees 2 MiB, and then pauses for as long as it took, but at
-//! most 50 ms.
+//! has been renamed to `RANGE-REPLICA.gone` and the journal has dropped its log. This module
+//! deletes such directories in steps. Each step frees 2 MiB, and then pauses for as long as it
+//! took, but at most 50 ms.
 //!
 //! The [`Registry`] holds the replicas of this node, and its `store` manages their directories.
 //!
@@ -36,9 +36,9 @@ impl Registry {
     async fn keep_freeing(&self) {
         let mut failing = BTreeSet::new();
         loop {
-            self.free_found(&mut failing).await;
+            self.free_abandoned_dirs(&mut failing).await;
             // A replica that was removed meanwhile has left a permit, so this returns at once.
-            let woken = self.inner.removed.notified();
+            let woken = self.inner.replica_removed.notified();
             if failing.is_empty() {
                 woken.await;
             } else {
@@ -50,9 +50,9 @@ impl Registry {
 
     /// Frees everything that is there now. `failing` has the paths that could not be freed, each
     /// of which is reported once.
-    async fn free_found(&self, failing: &mut BTreeSet<PathBuf>) {
+    async fn free_abandoned_dirs(&self, failing: &mut BTreeSet<PathBuf>) {
         let registry = self.clone();
-        let found = match self.on_disk(move || registry.inner.store.remains()).await {
+        let found = match self.run_blocking(move || registry.inner.store.abandoned_dirs()).await {
             Ok(found) => found,
             Err(error) => return log_failure(failing, &self.inner.store.ranges_dir(), &error),
         };
@@ -76,16 +76,16 @@ impl Registry {
             shrunk?;
         }
         let disk = self.inner.deps.environment.disk.clone();
-        self.on_disk(move || Ok(holdfast_lsm::remove_remains(&*disk, &name)?)).await
+        self.run_blocking(move || Ok(holdfast_lsm::remove_remains(&*disk, &name)?)).await
     }
 
     /// Deletes files in small steps, with pauses: the log of all ranges is on the same disk.
     async fn shrink(&self, name: PathBuf) -> Result<(), RegistryError> {
         let environment = &self.inner.deps.environment;
         let disk = environment.disk.clone();
-        let mut remains = self.on_disk(move || Ok(Remains::find(disk, &name)?)).await?;
+        let mut remains = self.run_blocking(move || Ok(Remains::find(disk, &name)?)).await?;
         loop {
-            let step = self.on_disk(move || Ok((remains.shrink()?, remains)));
+            let step = self.run_blocking(move || Ok((remains.shrink()?, remains)));
             // `step_aside` runs the step and then pauses.
             let (is_left, rest) = holdfast_runtime::step_aside(&*environment.clock, step).await?;
             if !is_left {
@@ -95,7 +95,7 @@ impl Registry {
         }
     }
 
-    async fn on_disk<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, RegistryError> + Send + 'static,
     ) -> Result<T, RegistryError> {

@@ -33,7 +33,7 @@ pub(super) fn freeable_bytes(dead_bytes: u64, held_bytes: u64) -> u64 {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Headroom {
     /// It has this many bytes.
-    Held(u64),
+    Reserved(u64),
     Released,
 }
 
@@ -51,7 +51,7 @@ impl Headroom {
         let bytes = options.read_only_below_bytes.min(BYTES_MAX);
         let spare = available.saturating_sub(options.recover_above_bytes);
         if bytes > 0 && (2 * bytes..NEAR_BYTES).contains(&spare) {
-            let held = Self::Held(bytes);
+            let held = Self::Reserved(bytes);
             return (before != Some(held) && data_bytes() >= DATA_BYTES_MIN).then_some(held);
         }
         let is_due = before != Some(Self::Released)
@@ -64,7 +64,7 @@ impl Headroom {
     pub(super) fn apply(self, disk: &dyn Disk, data_dir: &Path) -> io::Result<()> {
         let path = data_dir.join(NAME);
         match self {
-            Self::Held(bytes) => disk.open(&path, OpenMode::CreateOrOpen)?.allocate(bytes),
+            Self::Reserved(bytes) => disk.open(&path, OpenMode::CreateOrOpen)?.allocate(bytes),
             Self::Released if disk.exists(&path)? => disk.remove_file(&path),
             Self::Released => Ok(()),
         }
@@ -85,7 +85,7 @@ mod tests {
             read_only_below_inodes: 0,
             check_interval: Duration::ZERO,
         };
-        let (held, data) = (Some(Headroom::Held(BYTES_MAX)), 5 << 30);
+        let (held, data) = (Some(Headroom::Reserved(BYTES_MAX)), 5 << 30);
         let next = |dead| Headroom::next(held, 0, &options, || data, || freeable_bytes(dead, data));
         assert_eq!([data / 50, data / 10].map(next), [None, Some(Headroom::Released)]);
     }

@@ -25,28 +25,27 @@ impl Registry {
     /// Sends the shared heartbeats of `reactor` at every heartbeat interval, forever. Must run on
     /// that reactor.
     pub(super) async fn share_heartbeats(&self, reactor: usize) {
-        let mut beat = holdfast_runtime::interval(self.inner.options.timings.heartbeat);
+        let mut ticker = holdfast_runtime::interval(self.inner.options.timings.heartbeat);
         // Every request has a timeout, so few are in flight.
         let mut requests = FuturesUnordered::new();
         loop {
             tokio::select! {
-                () = beat.tick() => requests.extend(self.beat(reactor)),
+                () = ticker.tick() => requests.extend(self.heartbeat_requests(reactor)),
                 Some(()) = requests.next() => {}
             }
         }
     }
 
     /// Returns one request for each node that hosts followers of sleeping ranges led on `reactor`.
-    fn beat(&self, reactor: usize) -> Vec<BoxFuture<'static, ()>> {
+    fn heartbeat_requests(&self, reactor: usize) -> Vec<BoxFuture<'static, ()>> {
         let sent_at = self.inner.deps.environment.clock.monotonic();
         let reactors = self.inner.deps.reactors.len();
         let mut nodes: BTreeMap<NodeId, Vec<(Replica, SleepingRange)>> = BTreeMap::new();
         let hosted = self.hosted();
         let here = hosted.values().filter(|h| reactor_of(h.group.range, reactors) == reactor);
-        // The *fence* is this node's record of a disaster recovery. It *holds* (lists) the ranges
-        // that are being rebuilt, which must exchange no Raft messages.
+        // Ranges that a disaster recovery is rebuilding must exchange no Raft messages.
         let fence = self.inner.deps.identity.fence();
-        for hosted in here.filter(|h| !fence.holds(h.group.range)) {
+        for hosted in here.filter(|h| !fence.isolates(h.group.range)) {
             for (node, range) in hosted.replica.shared_heartbeats() {
                 nodes.entry(node).or_default().push((hosted.replica.clone(), range));
             }
@@ -58,7 +57,7 @@ impl Registry {
     }
 
     /// Passes a shared heartbeat from `node` to the local replicas that it covers.
-    pub(super) fn take_heartbeat(
+    pub(super) fn handle_shared_heartbeat(
         &self,
         node: NodeId,
         shared: &SharedHeartbeat,
@@ -66,7 +65,8 @@ impl Registry {
         let hosted = self.hosted();
         let is_refused = |range: &&SleepingRange| {
             let id = RangeId(range.range_id);
-            let replica = hosted.get(&id).filter(|_| !self.inner.deps.identity.fence().holds(id));
+            let replica =
+                hosted.get(&id).filter(|_| !self.inner.deps.identity.fence().isolates(id));
             let replica = replica.filter(|h| h.group.replica == ReplicaId(range.to_replica));
             replica.is_none_or(|h| !h.replica.accept_shared_heartbeat(node, **range))
         };

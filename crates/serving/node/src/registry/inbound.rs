@@ -1,11 +1,10 @@
 //! Implements [`InboundHandler`]: delivers Raft messages and snapshots from the transport to the
 //! local replicas, and reports the state of the disk to the transport.
 //!
-//! The [`Registry`] hosts this node's replicas. A `Refusal` is the error for the sender, and `busy`
-//! creates one for a message that cannot be served now. A [`Route`] names the range (shard), the
-//! sender and the receiver of a message. A *session* is the sequence of append requests from one
-//! leader, and a *shared heartbeat* covers many idle ranges. The *journal* is the write-ahead log
-//! of all replicas.
+//! The [`Registry`] hosts this node's replicas. A [`Route`] names the range (shard), the sender and
+//! the receiver of a message. A *session* is the sequence of append requests from one leader, and a
+//! *shared heartbeat* covers many idle ranges. The *journal* is the write-ahead log of all
+//! replicas.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -19,9 +18,10 @@ use holdfast_wire::peer::v1::{
 };
 use tokio::sync::mpsc;
 
-use super::{Inner, Registry};
+use super::{Registry, RegistryState};
 use crate::peers::{
-    InboundHandler, InboundSession, Route, SnapshotSink, SyncTotals, busy, unknown_replica,
+    InboundHandler, InboundSession, JournalSyncStats, Route, SnapshotSink, busy_refusal,
+    unknown_replica,
 };
 
 /// Time without a write after which the node's clients count as idle. It is longer than a sync
@@ -32,22 +32,21 @@ impl Registry {
     /// Returns the handler that the transport delivers to. It refuses all messages once the
     /// registry is gone.
     pub fn inbound(&self) -> Arc<dyn InboundHandler> {
-        Arc::new(Inbound(Arc::downgrade(&self.inner)))
+        Arc::new(RegistryHandler(Arc::downgrade(&self.inner)))
     }
 
     /// Returns the replica a message is for, if it is hosted here under exactly that id.
-    fn addressed(&self, route: Route) -> Result<Replica, Refusal> {
-        // A disaster recovery blocks the Raft messages of the ranges that it is rebuilding. The
-        // *fence* is its record on this node.
-        if self.inner.deps.identity.fence().holds(route.range) {
-            return Err(busy("the range is being recovered"));
+    fn target_replica(&self, route: Route) -> Result<Replica, Refusal> {
+        // A disaster recovery blocks the Raft messages of the ranges that it is rebuilding.
+        if self.inner.deps.identity.fence().isolates(route.range) {
+            return Err(busy_refusal("the range is being recovered"));
         }
         let hosted = self.hosted();
         let replica = hosted.get(&route.range).filter(|h| h.group.replica == route.to);
         let replica = replica.ok_or_else(|| unknown_replica(route))?.replica.clone();
         match replica.leader().role {
             // Its Raft group still sends it messages while the node stops.
-            Role::Stopped => Err(busy("the replica has stopped")),
+            Role::Stopped => Err(busy_refusal("the replica has stopped")),
             _ => Ok(replica),
         }
     }
@@ -61,18 +60,18 @@ async fn serve(replica: Replica, from: ReplicaId, body: Body) -> Body {
         Body::ReadIndex(_) => {
             Ok(Body::ReadIndexResponse(replica.handle_read_index(from).await.into()))
         }
-        _ => return Body::Refusal(busy("the message is not a request")),
+        _ => return Body::Refusal(busy_refusal("the message is not a request")),
     };
-    served.unwrap_or_else(|error| Body::Refusal(busy(error.to_string())))
+    served.unwrap_or_else(|error| Body::Refusal(busy_refusal(error.to_string())))
 }
 
 /// The registry as the transport's [`InboundHandler`]. The reference is weak because the registry
 /// holds the transport: a cycle would leak the journal and the engines of a dropped node.
-struct Inbound(Weak<Inner>);
+struct RegistryHandler(Weak<RegistryState>);
 
-impl Inbound {
-    fn addressed(&self, route: Route) -> Result<Replica, Refusal> {
-        self.registry().ok_or_else(|| busy("the node has stopped"))?.addressed(route)
+impl RegistryHandler {
+    fn target_replica(&self, route: Route) -> Result<Replica, Refusal> {
+        self.registry().ok_or_else(|| busy_refusal("the node has stopped"))?.target_replica(route)
     }
 
     fn registry(&self) -> Option<Registry> {
@@ -86,51 +85,51 @@ impl Inbound {
     }
 }
 
-impl InboundHandler for Inbound {
-    fn session(&self, route: Route, capacity: usize) -> Result<InboundSession, Refusal> {
-        let replica = self.addressed(route)?;
+impl InboundHandler for RegistryHandler {
+    fn open_session(&self, route: Route, capacity: usize) -> Result<InboundSession, Refusal> {
+        let replica = self.target_replica(route)?;
         let (requests, receiver) = mpsc::channel(capacity);
         Ok(InboundSession { requests, responses: replica.handle_session(receiver) })
     }
 
-    fn request(&self, route: Route, body: Body) -> BoxFuture<'static, Body> {
+    fn handle_request(&self, route: Route, body: Body) -> BoxFuture<'static, Body> {
         if let Body::SharedHeartbeat(shared) = &body {
             let response = match self.registry() {
-                Some(registry) => {
-                    Body::SharedHeartbeatResponse(registry.take_heartbeat(route.node, shared))
-                }
-                None => Body::Refusal(busy("the node has stopped")),
+                Some(registry) => Body::SharedHeartbeatResponse(
+                    registry.handle_shared_heartbeat(route.node, shared),
+                ),
+                None => Body::Refusal(busy_refusal("the node has stopped")),
             };
             return Box::pin(async { response });
         }
-        match self.addressed(route) {
+        match self.target_replica(route) {
             Ok(replica) => Box::pin(serve(replica, route.from, body)),
             Err(refusal) => Box::pin(async { Body::Refusal(refusal) }),
         }
     }
 
     /// Responds to the offer of a snapshot with the files that an earlier transfer has delivered.
-    fn offer(
+    fn handle_snapshot_offer(
         &self,
         node: NodeId,
         header: SnapshotHeader,
     ) -> BoxFuture<'static, Result<SnapshotOffer, Refusal>> {
-        let replica = self.addressed(route_of(node, &header));
-        Box::pin(
-            async move { replica?.offer_snapshot(&header).await.map_err(|e| busy(e.to_string())) },
-        )
+        let replica = self.target_replica(route_of(node, &header));
+        Box::pin(async move {
+            replica?.offer_snapshot(&header).await.map_err(|e| busy_refusal(e.to_string()))
+        })
     }
 
-    fn snapshot(
+    fn begin_snapshot(
         &self,
         node: NodeId,
         header: SnapshotHeader,
     ) -> BoxFuture<'static, Result<Box<dyn SnapshotSink>, Refusal>> {
-        let replica = self.addressed(route_of(node, &header));
+        let replica = self.target_replica(route_of(node, &header));
         Box::pin(async move {
             let receiver = replica?.begin_snapshot(&header).await;
-            let receiver = receiver.map_err(|e| busy(e.to_string()))?;
-            Ok(Box::new(Sink(receiver)) as Box<dyn SnapshotSink>)
+            let receiver = receiver.map_err(|e| busy_refusal(e.to_string()))?;
+            Ok(Box::new(ReplicaSnapshotSink(receiver)) as Box<dyn SnapshotSink>)
         })
     }
 
@@ -145,8 +144,8 @@ impl InboundHandler for Inbound {
     }
 
     /// Returns the level of free disk space: enough, scarce or none.
-    fn room(&self) -> Room {
-        self.registry().map(|registry| registry.room()).unwrap_or_default()
+    fn space_level(&self) -> Room {
+        self.registry().map(|registry| registry.space_level()).unwrap_or_default()
     }
 
     /// Whether the disk hangs, or the logs have not advanced for seconds because the journal is
@@ -160,8 +159,8 @@ impl InboundHandler for Inbound {
         self.registry().is_some_and(|registry| registry.do_flushes_fail())
     }
 
-    fn syncs(&self) -> SyncTotals {
-        let Some(registry) = self.registry() else { return SyncTotals::default() };
+    fn journal_sync_stats(&self) -> JournalSyncStats {
+        let Some(registry) = self.registry() else { return JournalSyncStats::default() };
         let journal = registry.journal();
         let now = registry.inner.deps.environment.clock.monotonic();
         let stats = journal.stats();
@@ -169,10 +168,15 @@ impl InboundHandler for Inbound {
         let hosted = registry.hosted();
         let ranges = hosted.values().map(|h| (h.group.range, h.replica.unwritten_for()));
         let is_quiet = is_quiet(ranges);
-        SyncTotals { count: stats.syncs, took: stats.time_in_syncs(now), is_filling, is_quiet }
+        JournalSyncStats {
+            count: stats.syncs,
+            took: stats.time_in_syncs(now),
+            is_filling,
+            is_quiet,
+        }
     }
 
-    fn forwarding(&self, range: RangeId) {
+    fn on_forward(&self, range: RangeId) {
         let Some(registry) = self.registry() else { return };
         if let Some(hosted) = registry.hosted().get(&range) {
             hosted.replica.expect_reads();
@@ -208,15 +212,15 @@ fn route_of(node: NodeId, header: &SnapshotHeader) -> Route {
     }
 }
 
-struct Sink(SnapshotReceiver);
+struct ReplicaSnapshotSink(SnapshotReceiver);
 
-impl SnapshotSink for Sink {
+impl SnapshotSink for ReplicaSnapshotSink {
     fn write(&mut self, chunk: SnapshotData) -> std::io::Result<()> {
         self.0.write(&chunk).map_err(std::io::Error::other)
     }
 
     fn finish(self: Box<Self>) -> BoxFuture<'static, Result<SnapshotResult, Refusal>> {
-        Box::pin(async move { self.0.finish().await.map_err(|e| busy(e.to_string())) })
+        Box::pin(async move { self.0.finish().await.map_err(|e| busy_refusal(e.to_string())) })
     }
 }
 

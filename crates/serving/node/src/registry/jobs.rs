@@ -25,9 +25,9 @@ use holdfast_model::millis;
 use holdfast_runtime::{Deadline, NextStep, Priority, Work, Worker, WorkerWaker, Workers};
 
 use super::Fatal;
-use super::scrub::{Engines, Scrub};
-use super::sectors::{Access, Sectors};
-use super::shortlist::Shortlist;
+use super::scrub::{Engines, ScrubScheduler};
+use super::sectors::{Access, BadSectors};
+use super::shortlist::EngineShortlist;
 
 /// Longest pause before workers poll for work again: a flush may have waited for the journal.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -45,14 +45,14 @@ const JOURNAL_SEAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for which the memory of flushed memtables is kept for reuse, and after which a memtable
 /// without writes is flushed. Under writes so fast that new allocations would matter, a memtable
 /// fills up in less time.
-const MEMORY_KEPT: Duration = Duration::from_secs(10);
+const MEMORY_REUSE_PERIOD: Duration = Duration::from_secs(10);
 
-/// A memtable is not sealed to free memory if it has less than one in this many bytes of its even
-/// share of the budget. Something else holds the memory then.
-const SHARE_PARTS: u64 = 4;
+/// A memtable is not sealed to free memory if it is smaller than its even share of the budget
+/// divided by this. Something else holds the memory then.
+const SHARE_DIVISOR: u64 = 4;
 
 /// The pool of workers.
-pub(super) struct Jobs {
+pub(super) struct BackgroundJobs {
     shared: Arc<JobsShared>,
     workers: Mutex<Vec<Worker>>,
 }
@@ -61,7 +61,7 @@ struct JobsShared {
     // Guards a small map for the time of a lookup; threads otherwise share nothing.
     engines: Engines,
     /// Rereads files to detect corruption.
-    scrub: Scrub,
+    scrub: ScrubScheduler,
     /// The mutex of `work`, on which idle workers wait.
     signal: Mutex<()>,
     work: Condvar,
@@ -82,7 +82,7 @@ struct JobsShared {
     /// Exits the process.
     fatal: Fatal,
     /// The replicas with an unreadable disk sector.
-    sectors: Arc<Sectors>,
+    bad_sectors: Arc<BadSectors>,
     /// The replicas whose files a job has found corrupt, each with the error.
     corrupt: Mutex<BTreeMap<GroupId, String>>,
     /// Kinds of jobs that fail, by engine, with their failures since they last succeeded.
@@ -97,14 +97,14 @@ struct JobsShared {
 
 /// The kinds of jobs a worker takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Duty {
+enum WorkerRole {
     /// All jobs, flushes first.
     All,
     /// Only flushes, and the deletion of files that nothing reads any more.
     Flushes,
 }
 
-impl Jobs {
+impl BackgroundJobs {
     /// Starts the given number of workers for all jobs, and one more for flushes.
     pub(super) fn start(
         workers: (&Workers, usize),
@@ -113,11 +113,11 @@ impl Jobs {
         memory: Arc<Shared>,
         clock: Arc<dyn Clock>,
         fatal: Fatal,
-        sectors: Arc<Sectors>,
+        bad_sectors: Arc<BadSectors>,
     ) -> io::Result<Self> {
         let shared = Arc::new(JobsShared {
             engines: Mutex::default(),
-            scrub: Scrub::new(scrub_bytes_per_second, clock.clone()),
+            scrub: ScrubScheduler::new(scrub_bytes_per_second, clock.clone()),
             signal: Mutex::new(()),
             work: Condvar::new(),
             wakers: Mutex::default(),
@@ -130,7 +130,7 @@ impl Jobs {
             memory,
             clock,
             fatal,
-            sectors,
+            bad_sectors,
             corrupt: Mutex::default(),
             failing: Mutex::default(),
             postponed: Mutex::default(),
@@ -138,20 +138,19 @@ impl Jobs {
             busy_at: AtomicU64::new(0),
         });
         let (workers, count) = workers;
-        // Each worker has a `Shortlist`, which selects the engines that it polls for jobs.
-        let start = |name: &str, duty| {
+        let start = |name: &str, role| {
             let wakers = |waker| shared.wakers.lock().push(waker);
             // Threads that serve requests take precedence over these.
             workers.start(
                 name,
                 Priority::Background,
-                JobWorker(shared.clone(), duty, Shortlist::default()),
+                JobWorker(shared.clone(), role, EngineShortlist::default()),
                 wakers,
             )
         };
-        let mut started = vec![start("flushes", Duty::Flushes)?];
+        let mut started = vec![start("flushes", WorkerRole::Flushes)?];
         for i in 0..count {
-            started.push(start(&format!("jobs-{i}"), Duty::All)?);
+            started.push(start(&format!("jobs-{i}"), WorkerRole::All)?);
         }
         Ok(Self { shared, workers: Mutex::new(started) })
     }
@@ -198,7 +197,7 @@ impl Jobs {
 }
 
 /// One of the workers.
-struct JobWorker(Arc<JobsShared>, Duty, Shortlist);
+struct JobWorker(Arc<JobsShared>, WorkerRole, EngineShortlist);
 
 impl Work for JobWorker {
     fn step(&mut self) -> NextStep {
@@ -207,8 +206,8 @@ impl Work for JobWorker {
 
     fn wait(&mut self, next: NextStep) {
         match next {
-            NextStep::Wait(time) => self.0.rest(time, true),
-            NextStep::Rest(time) => self.0.rest(time, false),
+            NextStep::Wait(time) => self.0.block_for(time, true),
+            NextStep::Rest(time) => self.0.block_for(time, false),
             NextStep::Again | NextStep::End => {}
         }
     }
@@ -222,7 +221,7 @@ impl JobsShared {
         }
     }
 
-    fn step(&self, duty: Duty, shortlist: &mut Shortlist) -> NextStep {
+    fn step(&self, role: WorkerRole, shortlist: &mut EngineShortlist) -> NextStep {
         if self.is_stopping.load(Ordering::Acquire) {
             return NextStep::End;
         }
@@ -231,20 +230,20 @@ impl JobsShared {
         if self.seal_for_space() | self.seal_for_replay() {
             shortlist.expire();
         }
-        if self.is_due(&self.memory_freed_at, MEMORY_KEPT) {
+        if self.is_due(&self.memory_freed_at, MEMORY_REUSE_PERIOD) {
             self.memory.free_unwanted();
             self.seal_quiet();
         }
         let now = self.clock.monotonic();
         let wait = shortlist.until_full_scan(now);
-        if let Some((group, job)) = self.next(duty, shortlist, now) {
+        if let Some((group, job)) = self.next(role, shortlist, now) {
             return self.run_job(group, job);
         }
-        if duty == Duty::All
+        if role == WorkerRole::All
             && let Some((group, error)) = self.scrub.step(&self.engines)
         {
             if error.is_bad_sector() {
-                self.sectors.report(group, &error.to_string(), Access::Background);
+                self.bad_sectors.report(group, &error.to_string(), Access::Background);
             } else {
                 self.mark_corrupt(group, &error);
             }
@@ -268,7 +267,7 @@ impl JobsShared {
     }
 
     /// Blocks for `wait`, unless there is work and the caller is `eager` for it.
-    fn rest(&self, wait: Duration, eager: bool) {
+    fn block_for(&self, wait: Duration, eager: bool) {
         let mut signal = self.signal.lock();
         let has_work = eager && self.has_work.load(Ordering::Acquire);
         if !has_work && !self.is_stopping.load(Ordering::Acquire) {
@@ -276,7 +275,12 @@ impl JobsShared {
         }
     }
 
-    fn next(&self, duty: Duty, shortlist: &mut Shortlist, now: Duration) -> Option<(GroupId, Job)> {
+    fn next(
+        &self,
+        role: WorkerRole,
+        shortlist: &mut EngineShortlist,
+        now: Duration,
+    ) -> Option<(GroupId, Job)> {
         let engines = shortlist.candidates(&self.engines.lock(), now);
         if !shortlist.until_full_scan(now).is_zero() {
             // The search below ends at the first flush, and would not list the others.
@@ -289,14 +293,14 @@ impl JobsShared {
             self.postponed.lock().get(&group).is_some_and(|next| self.clock.monotonic() < *next)
         };
         let next_of = |(group, engine): &(GroupId, Arc<Engine>)| {
-            let job = match duty {
-                Duty::All if is_postponed(*group) => engine.next_flush(),
+            let job = match role {
+                WorkerRole::All if is_postponed(*group) => engine.next_flush(),
                 // The flush may be done by now: not only these workers flush.
-                Duty::All if engine.is_flush_due() && has_failed(*group) => {
+                WorkerRole::All if engine.is_flush_due() && has_failed(*group) => {
                     engine.next_compaction()
                 }
-                Duty::All => engine.next_job(),
-                Duty::Flushes => engine.next_flush(),
+                WorkerRole::All => engine.next_job(),
+                WorkerRole::Flushes => engine.next_flush(),
             };
             Some((*group, job?))
         };
@@ -331,7 +335,7 @@ impl JobsShared {
         } else {
             self.note_failure(group, kind, &error);
             if error.is_bad_sector() {
-                self.sectors.report(group, &error.to_string(), Access::Background);
+                self.bad_sectors.report(group, &error.to_string(), Access::Background);
             }
             if !error.is_bad_sector() || kind != JobKind::Compaction {
                 return NextStep::Rest(SPACE_WAIT);
@@ -433,7 +437,7 @@ impl JobsShared {
         let share = budget / engines.len().max(1) as u64;
         if let Some((bytes, engine)) = largest
             && waiting < excess
-            && bytes >= share / SHARE_PARTS
+            && bytes >= share / SHARE_DIVISOR
         {
             self.seal(engine);
         }
@@ -538,7 +542,7 @@ mod tests {
         (journal, writer)
     }
 
-    fn start(disk: &SimDisk, memory: Arc<Shared>, workers: (&Workers, usize)) -> Jobs {
+    fn start(disk: &SimDisk, memory: Arc<Shared>, workers: (&Workers, usize)) -> BackgroundJobs {
         let clock = Arc::new(SimClock::default());
         start_with(journal(disk, clock.clone()).0, memory, clock, workers)
     }
@@ -548,9 +552,9 @@ mod tests {
         memory: Arc<Shared>,
         clock: Arc<SimClock>,
         workers: (&Workers, usize),
-    ) -> Jobs {
+    ) -> BackgroundJobs {
         let fatal: Fatal = Arc::new(|reason: &str| panic!("{reason}"));
-        Jobs::start(workers, 0, journal, memory, clock, fatal, Arc::default()).unwrap()
+        BackgroundJobs::start(workers, 0, journal, memory, clock, fatal, Arc::default()).unwrap()
     }
 
     /// Makes every write to a table of engine 1 wait until the sender is dropped, and reports for
@@ -615,7 +619,7 @@ mod tests {
         let jobs = start_with(journal, memory, clock.clone(), (&Workers::Threads, 0));
         jobs.add(group(1), engine);
         let failures = || {
-            jobs.shared.step(Duty::All, &mut Shortlist::default());
+            jobs.shared.step(WorkerRole::All, &mut EngineShortlist::default());
             jobs.shared.failing.lock().get(&(group(1), JobKind::Compaction)).copied()
         };
         assert_eq!([failures(), failures(), failures()], [Some(1); 3]);
@@ -655,9 +659,10 @@ mod tests {
             jobs.add(group(number), engine);
         }
         assert!(memory.is_over_memtable_budget());
-        let mut shortlist = Shortlist::default();
+        let mut shortlist = EngineShortlist::default();
         for _ in 0..2 {
-            let (_, job) = jobs.shared.next(Duty::Flushes, &mut shortlist, Duration::ZERO).unwrap();
+            let (_, job) =
+                jobs.shared.next(WorkerRole::Flushes, &mut shortlist, Duration::ZERO).unwrap();
             job.run().unwrap();
         }
         jobs.stop();
@@ -747,13 +752,13 @@ mod tests {
         }
         flush(&engine, Deadline::after(PATIENCE)).unwrap();
         for _ in 0..10 {
-            jobs.shared.step(Duty::All, &mut Shortlist::default());
+            jobs.shared.step(WorkerRole::All, &mut EngineShortlist::default());
         }
         assert!(memory.stats().pooled_bytes > 0, "the next memtable may want it");
         // One of the job threads may be faster, and not done yet.
         for _ in 0..100 {
-            clock.advance(MEMORY_KEPT);
-            jobs.shared.step(Duty::All, &mut Shortlist::default());
+            clock.advance(MEMORY_REUSE_PERIOD);
+            jobs.shared.step(WorkerRole::All, &mut EngineShortlist::default());
         }
         assert_eq!(memory.stats().pooled_bytes, 0);
         jobs.stop();
@@ -822,7 +827,7 @@ mod tests {
         let is_other = |path: &Path| !path.starts_with("/1");
         disk.inject(Fault::new(Operation::Write, Effect::Enospc).on(is_other).forever());
         for _ in 0..20 {
-            jobs.shared.step(Duty::All, &mut Shortlist::default());
+            jobs.shared.step(WorkerRole::All, &mut EngineShortlist::default());
         }
         assert_eq!(busy.stats().compactions, 1);
         jobs.stop();
@@ -849,7 +854,7 @@ mod tests {
         jobs.add(group(1), full);
         let next = jobs
             .shared
-            .next(Duty::All, &mut Shortlist::default(), Duration::ZERO)
+            .next(WorkerRole::All, &mut EngineShortlist::default(), Duration::ZERO)
             .map(|(_, job)| job.kind());
         assert_eq!(next, Some(JobKind::Compaction), "it may free some room");
     }
@@ -872,7 +877,7 @@ mod tests {
         full.want_space(true);
         jobs.add(group(1), full.clone());
         for _ in 0..20 {
-            jobs.shared.step(Duty::All, &mut Shortlist::default());
+            jobs.shared.step(WorkerRole::All, &mut EngineShortlist::default());
         }
         jobs.stop();
         assert_eq!(full.stats().flushes, 2);

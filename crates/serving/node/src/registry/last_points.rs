@@ -20,13 +20,13 @@ const RANGES_MAX: usize = 4_096;
 
 /// The newest point of the replicas of each range that have left, until it is asked for.
 #[derive(Default)]
-pub(super) struct LastPoints {
+pub(super) struct LastReadPoints {
     points: Mutex<BTreeMap<RangeId, ReadPoint>>,
     /// The number of points. It is usually zero, and then a lookup needs no lock.
     count: AtomicUsize,
 }
 
-impl LastPoints {
+impl LastReadPoints {
     /// Notes the point of a replica that is about to leave.
     pub(super) fn note(&self, range: RangeId, point: ReadPoint) {
         let mut points = self.points.lock();
@@ -71,7 +71,7 @@ mod tests {
 
     #[test]
     fn a_replica_that_leaves_early_does_not_hide_what_its_predecessor_has_shown() {
-        let points = LastPoints::default();
+        let points = LastReadPoints::default();
         assert_eq!(points.take(RangeId(1)), None);
         points.note(RangeId(1), at(20));
         points.note(RangeId(1), at(5));
@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn no_more_ranges_are_remembered_than_there_is_room_for() {
-        let points = LastPoints::default();
+        let points = LastReadPoints::default();
         (0..=RANGES_MAX as u64).for_each(|id| points.note(RangeId(id), at(1)));
         assert_eq!(points.points.lock().len(), RANGES_MAX);
         assert_eq!(points.take(RangeId(0)), None);

@@ -65,12 +65,12 @@ use crate::identity::Identity;
 use crate::peers::reactor_of;
 use crate::sealed::SealedError;
 use changes::RangeLocks;
-use last_points::LastPoints;
+use last_points::LastReadPoints;
 use opening::Unopened;
 use sectors::Access;
-use space::Space;
-use splits::{Family, parent_of};
-use store::Store;
+use space::DiskState;
+use splits::{RegistrySplitHost, parent_of};
+use store::NodeStorage;
 use tombstones::Tombstones;
 
 pub(crate) use forked::has_forked_system_range;
@@ -83,9 +83,9 @@ pub type Fatal = Arc<dyn Fn(&str) + Send + Sync>;
 
 /// Interval of the replicas' maintenance, which stops the timers of idle followers, and removes
 /// failed replicas.
-const TEND_INTERVAL: Duration = Duration::from_millis(100);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(100);
 /// Replicas of idle ranges are maintained only once in this many intervals.
-const IDLE_TEND_TICKS: usize = 3;
+const IDLE_MAINTENANCE_TICKS: usize = 3;
 /// Replicas opened at once at the start; each waits for the disk.
 const OPENING_MAX: usize = 8;
 /// Threads, per reactor, that read from disk while log entries are applied.
@@ -177,7 +177,7 @@ pub struct RegistryDeps {
 /// All replicas of the node. Clones are the same registry.
 #[derive(Clone)]
 pub struct Registry {
-    inner: Arc<Inner>,
+    inner: Arc<RegistryState>,
 }
 
 impl fmt::Debug for Registry {
@@ -186,11 +186,11 @@ impl fmt::Debug for Registry {
     }
 }
 
-struct Inner {
+struct RegistryState {
     options: RegistryOptions,
     deps: RegistryDeps,
     apply_pools: ApplyPools,
-    store: Store,
+    store: NodeStorage,
     admission: Arc<Admission>,
     watch_history: Arc<WatchHistory>,
     /// Batch the replicas' appends to the journal; one for each reactor.
@@ -206,16 +206,16 @@ struct Inner {
     empty_children: holdfast_env::lock::Mutex<BTreeMap<GroupId, GroupId>>,
     range_locks: Arc<RangeLocks>,
     /// Wakes the task that frees the space of removed replicas.
-    removed: Notify,
+    replica_removed: Notify,
     tombstones: Tombstones,
     /// The replicas that a recovery has isolated, each with the time at which it last heard a
     /// leader.
-    held: holdfast_env::lock::Mutex<BTreeMap<GroupId, Option<Duration>>>,
+    isolated_replicas: holdfast_env::lock::Mutex<BTreeMap<GroupId, Option<Duration>>>,
     is_shut_down: AtomicBool,
-    last_points: LastPoints,
-    space: Space,
+    last_points: LastReadPoints,
+    space: DiskState,
     /// Totals of the engines that were removed.
-    gone: holdfast_env::lock::Mutex<holdfast_lsm::Stats>,
+    removed_engine_stats: holdfast_env::lock::Mutex<holdfast_lsm::Stats>,
 }
 
 /// Use of shared resources, for metrics.
@@ -240,16 +240,16 @@ impl Registry {
         let workers = deps.workers.clone();
         let opening = deps.pool.run(move || {
             let tombstones = Tombstones::open(environment.disk.clone(), settings.data_dir.clone())?;
-            let (store, found) = Store::open(environment, &settings, &workers, fatal)?;
+            let (store, found) = NodeStorage::open(environment, &settings, &workers, fatal)?;
             Ok::<_, RegistryError>((tombstones, store, found))
         });
         let (tombstones, store, found) = opening.await.map_err(|_| RegistryError::Stopped)??;
-        let (identity, (journal_end, is_whole)) = (deps.identity.clone(), found.journal_end);
-        let noting = deps.pool.run(move || identity.journal_opened(journal_end, is_whole));
+        let (identity, (journal_end, is_intact)) = (deps.identity.clone(), found.journal_end);
+        let noting = deps.pool.run(move || identity.journal_opened(journal_end, is_intact));
         noting.await.map_err(|_| RegistryError::Stopped)?.map_err(io::Error::other)?;
-        let forked = store.report_strays(&found.retired)?;
+        let forked = store.clean_up_ranges_dir(&found.retired)?;
         let reactors = (0..deps.reactors.len()).map(|index| deps.reactors.handle(index).clone());
-        let inner = Inner {
+        let inner = RegistryState {
             append_batchers: AppendBatcher::on(&store.journal, reactors),
             apply_pools: apply_pools(&deps.workers, deps.reactors.len())?,
             admission: Admission::new(
@@ -263,13 +263,13 @@ impl Registry {
             unopened: holdfast_env::lock::Mutex::default(),
             empty_children: holdfast_env::lock::Mutex::default(),
             range_locks: Arc::default(),
-            removed: Notify::new(),
+            replica_removed: Notify::new(),
             tombstones,
-            held: holdfast_env::lock::Mutex::default(),
+            isolated_replicas: holdfast_env::lock::Mutex::default(),
             is_shut_down: AtomicBool::new(false),
-            last_points: LastPoints::default(),
-            space: Space::default(),
-            gone: holdfast_env::lock::Mutex::default(),
+            last_points: LastReadPoints::default(),
+            space: DiskState::default(),
+            removed_engine_stats: holdfast_env::lock::Mutex::default(),
             store,
             deps,
             options,
@@ -279,8 +279,8 @@ impl Registry {
             registry.retire(group, "durable entries or votes are missing from its log");
         }
         registry.retire_forked(&forked);
-        let whole = found.whole.into_iter().filter(|(group, _)| !forked.contains(group));
-        registry.open_all(whole.collect()).await?;
+        let intact = found.intact.into_iter().filter(|(group, _)| !forked.contains(group));
+        registry.open_all(intact.collect()).await?;
         Ok(registry)
     }
 
@@ -309,7 +309,7 @@ impl Registry {
         group: GroupId,
         descriptor: ReplicaDescriptor,
     ) -> Result<Arc<Hosted>, RegistryError> {
-        let range = parsed(&descriptor)?;
+        let range = parse_range(&descriptor)?;
         let compaction = descriptor.compaction().into();
         let registry = self.clone();
         let opening = move || registry.inner.store.open_engine(group, compaction);
@@ -357,7 +357,7 @@ impl Registry {
 
     fn deps_for(&self, engine: &Arc<Engine>, group: GroupId) -> Deps {
         let inner = &self.inner;
-        let (fatal, sectors) = (inner.deps.fatal.clone(), inner.store.sectors.clone());
+        let (fatal, bad_sectors) = (inner.deps.fatal.clone(), inner.store.bad_sectors.clone());
         Deps {
             journal: inner.store.journal.clone(),
             append_batcher: inner.append_batchers
@@ -365,7 +365,7 @@ impl Registry {
             .clone(),
             engine: engine.clone(),
             peers: inner.deps.peers.clone(),
-            relatives: Arc::new(Family(Arc::downgrade(inner))),
+            relatives: Arc::new(RegistrySplitHost(Arc::downgrade(inner))),
             clock: inner.deps.environment.clock.clone(),
             entropy: inner.deps.environment.entropy.clone(),
             disk: inner.deps.environment.disk.clone(),
@@ -377,7 +377,9 @@ impl Registry {
             watch_history: inner.watch_history.clone(),
             engine_work: inner.store.jobs.hook(),
             fatal: FatalHook::new(move |reason| fatal(reason)),
-            bad_sector: Arc::new(move |reason: &str| sectors.report(group, reason, Access::Needed)),
+            bad_sector: Arc::new(move |reason: &str| {
+                bad_sectors.report(group, reason, Access::Foreground)
+            }),
         }
     }
 
@@ -423,7 +425,7 @@ impl Registry {
     /// corrupt or have failed, opens those that lacked resources at the start, and has each reactor
     /// send the shared heartbeats of its idle ranges. `visit` is called whenever a replica is
     /// maintained, and must return at once.
-    pub async fn tend(self, visit: impl Fn(&Replica), stop: Stop) {
+    pub async fn run_maintenance(self, visit: impl Fn(&Replica), stop: Stop) {
         let reactors = &self.inner.deps.reactors;
         let share = |reactor| {
             let registry = self.clone();
@@ -434,23 +436,23 @@ impl Registry {
         };
         let sharing = futures_util::future::join_all((0..reactors.len()).map(share));
         futures_util::join!(
-            stop.or(self.tend_periodically(visit)),
-            stop.or(self.open_late()),
+            stop.or(self.maintain_periodically(visit)),
+            stop.or(self.retry_unopened()),
             sharing
         );
     }
 
-    async fn tend_periodically(&self, visit: impl Fn(&Replica)) {
-        let mut beat = holdfast_runtime::interval(TEND_INTERVAL);
-        for tick in (0..IDLE_TEND_TICKS).cycle() {
-            beat.tick().await;
-            self.relieve_hindered_leaders();
+    async fn maintain_periodically(&self, visit: impl Fn(&Replica)) {
+        let mut ticker = holdfast_runtime::interval(MAINTENANCE_INTERVAL);
+        for tick in (0..IDLE_MAINTENANCE_TICKS).cycle() {
+            ticker.tick().await;
+            self.transfer_blocked_leaderships();
             if tick == 0 {
                 self.forget_deleted_forks();
             }
             let retired = self.inner.store.journal.retired_groups();
             for (number, hosted) in self.hosted().values().enumerate() {
-                if hosted.replica.is_calm() && number % IDLE_TEND_TICKS != tick {
+                if hosted.replica.is_calm() && number % IDLE_MAINTENANCE_TICKS != tick {
                     continue;
                 }
                 hosted.replica.tend();
@@ -548,7 +550,7 @@ fn apply_pools(workers: &Workers, reactors: usize) -> io::Result<ApplyPools> {
     })
 }
 
-fn parsed(descriptor: &ReplicaDescriptor) -> Result<RangeDescriptor, RegistryError> {
+fn parse_range(descriptor: &ReplicaDescriptor) -> Result<RangeDescriptor, RegistryError> {
     let range = descriptor.range.clone().unwrap_or_default();
     RangeDescriptor::try_from(range).map_err(|e| RegistryError::Invalid(e.to_string()))
 }

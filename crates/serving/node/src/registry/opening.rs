@@ -86,7 +86,7 @@ impl Registry {
     }
 
     /// Retries the replicas that lacked resources at the start, until all are open.
-    pub(super) async fn open_late(&self) {
+    pub(super) async fn retry_unopened(&self) {
         loop {
             let unopened: Vec<GroupId> = self.inner.unopened.lock().keys().copied().collect();
             if unopened.is_empty() {

@@ -31,7 +31,7 @@ pub struct RegistryOptions {
     pub space: SpaceOptions,
 }
 
-/// Options of [`Registry::watch_space`](super::Registry::watch_space).
+/// Options of [`Registry::monitor_disk`](super::Registry::monitor_disk).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SpaceOptions {
     /// Writes that add data are rejected below this much free space.

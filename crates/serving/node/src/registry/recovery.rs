@@ -48,14 +48,14 @@ use holdfast_runtime::{Deadline, sleep};
 use holdfast_wire::peer::v1::{EmptyRange, EntryId, ForcedRange};
 
 use super::survey::entry_id;
-use super::{Registry, RegistryError, parsed};
+use super::{Registry, RegistryError, parse_range};
 
 /// Replicas that are restarted at once. They wait for the disk, and share its syncs.
 const RESTARTS_MAX: usize = 64;
 /// Longest wait for a stopped replica to finish applying, and for its memtables to be flushed.
-const SETTLE_MAX: Duration = Duration::from_secs(30);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval at which that is checked.
-const SETTLE_POLL: Duration = Duration::from_millis(10);
+const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Registry {
     /// Restarts the replicas of held ranges that have not been restarted behind the stored fence.
@@ -66,7 +66,7 @@ impl Registry {
         let fence = self.inner.deps.identity.fence();
         // Listed from the write-ahead log, since a replica that is being opened is not running yet.
         let mut groups = self.journal().groups();
-        groups.retain(|group| fence.holds(group.range));
+        groups.retain(|group| fence.isolates(group.range));
         let held = groups.into_iter().map(|group| self.hold_one(group));
         let held = stream::iter(held).buffer_unordered(RESTARTS_MAX).collect::<Vec<_>>().await;
         held.into_iter().collect()
@@ -75,8 +75,7 @@ impl Registry {
     async fn hold_one(&self, group: GroupId) -> Result<(), RegistryError> {
         let _lock = self.inner.range_locks.take(group.range).await;
         let Some(hosted) = self.running(group) else { return Ok(()) };
-        // `held` has the replicas that were restarted, each with its last contact with a leader.
-        let is_known = self.inner.held.lock().contains_key(&group);
+        let is_known = self.inner.isolated_replicas.lock().contains_key(&group);
         if is_known && !hosted.replica.has_ended() {
             return Ok(());
         }
@@ -84,13 +83,13 @@ impl Registry {
         let heard_at = hosted.replica.heard_ago().map(|ago| now.saturating_sub(ago));
         self.stop_for_restart(&hosted).await?;
         self.restart(&hosted, None).await?;
-        self.inner.held.lock().entry(group).or_insert(heard_at);
+        self.inner.isolated_replicas.lock().entry(group).or_insert(heard_at);
         Ok(())
     }
 
     /// Forgets which replicas were held, since the next recovery has to restart them again.
     pub(super) fn end_hold(&self) {
-        self.inner.held.lock().clear();
+        self.inner.isolated_replicas.lock().clear();
     }
 
     /// Makes a replica the only member of its range, and returns the entry of that membership;
@@ -106,10 +105,10 @@ impl Registry {
             GroupId { range: RangeId(forced.range_id), replica: ReplicaId(forced.replica_id) };
         let _lock = self.inner.range_locks.take(group.range).await;
         let hosted = self.running(group).ok_or(RegistryError::NotRunning(group))?;
-        // An earlier call may have finished already. `alone_since` returns the log entry that made
-        // the replica the only member.
+        // An earlier call may have finished already.
         let is_advanced = hosted.replica.reader().compacted().0 >= forced.floor;
-        if let Some(done) = alone_since(&hosted).filter(|at| is_advanced && at.term >= forced.term)
+        if let Some(done) =
+            sole_member_since(&hosted).filter(|at| is_advanced && at.term >= forced.term)
         {
             return Ok(Some(done));
         }
@@ -122,12 +121,12 @@ impl Registry {
         }
         self.stop_for_restart(&hosted).await?;
         // Drops a `Split` from the log if no child can take the upper half.
-        if let Err(error) = self.keep_upper_half(&hosted, forced).await {
+        if let Err(error) = self.drop_orphaned_split(&hosted, forced).await {
             // The replica still has data that a backup can read without a quorum.
             self.restart(&hosted, None).await?;
             return Err(error);
         }
-        let mut commands = configuration(&hosted, forced);
+        let mut commands = configure_commands(&hosted, forced);
         // `Suspend` makes the range reject clients. `order` is a fencing number, and 0 always
         // passes. With `outdates_leases`, existing leases and locks can no longer be renewed.
         commands.extend(forced.suspended.then(|| Command::single(Suspend { order: 0 })));
@@ -146,14 +145,14 @@ impl Registry {
         // A `founder` proposes the first membership of its Raft group, and would then serve before
         // `Advance`.
         descriptor.founder = false;
-        let range = parsed(&descriptor)?;
+        let range = parse_range(&descriptor)?;
         let group = GroupId { range: range.id, replica: ReplicaId(descriptor.replica_id) };
         self.check_new(group, &descriptor, &range)?;
         let history = descriptor.history.and_then(|history| History::try_from(history).ok());
         let lock = self.inner.range_locks.take(group.range).await;
         self.create_one(&lock, group, descriptor).await?;
         let hosted = self.running(group).ok_or(RegistryError::NotRunning(group))?;
-        if let Some(done) = alone_since(&hosted) {
+        if let Some(done) = sole_member_since(&hosted) {
             return Ok(done);
         }
         let history = history.unwrap_or_default();
@@ -174,7 +173,7 @@ impl Registry {
         let noted = self.note_removed(group).await;
         let _lock = self.inner.range_locks.take(group.range).await;
         // Even if it was not noted: on a full disk, that may need the space.
-        self.destroy_here(group).await?;
+        self.destroy_locked(group).await?;
         noted
     }
 
@@ -185,7 +184,7 @@ impl Registry {
 
     /// Drops a `Split` from the log of a stopped survivor if no child can take the upper half. The
     /// span of `forced` includes that half only if no other range has a copy of it.
-    async fn keep_upper_half(
+    async fn drop_orphaned_split(
         &self,
         hosted: &Hosted,
         forced: &ForcedRange,
@@ -217,15 +216,15 @@ impl Registry {
         let (range, replica) = (old.group.range, old.group.replica);
         tracing::warn!(%range, %replica, "made the replica the only member of its range");
         // openraft publishes its state once its core runs.
-        let deadline = Deadline::after(SETTLE_MAX);
+        let deadline = Deadline::after(RESTART_TIMEOUT);
         loop {
-            if let Some(done) = alone_since(&hosted) {
+            if let Some(done) = sole_member_since(&hosted) {
                 return Ok(done);
             }
             if deadline.has_passed() {
                 return Err(RegistryError::NotRunning(hosted.group));
             }
-            sleep(SETTLE_POLL).await;
+            sleep(RESTART_POLL_INTERVAL).await;
         }
     }
 
@@ -237,7 +236,7 @@ impl Registry {
 
     /// Waits until everything that a stopped replica has applied is durable.
     pub(super) async fn await_durable(&self, hosted: &Hosted) -> Result<(), RegistryError> {
-        let deadline = Deadline::after(SETTLE_MAX);
+        let deadline = Deadline::after(RESTART_TIMEOUT);
         while !deadline.has_passed() {
             if hosted.replica.has_released_engine() {
                 let engine = hosted.engine.clone();
@@ -248,7 +247,7 @@ impl Registry {
                 sealed.map_err(|_| RegistryError::Stopped)?;
                 self.inner.store.jobs.hook()();
             }
-            sleep(SETTLE_POLL).await;
+            sleep(RESTART_POLL_INTERVAL).await;
         }
         Err(RegistryError::Unflushed(hosted.group))
     }
@@ -298,13 +297,13 @@ impl Registry {
 }
 
 /// Returns the commands that give a survivor the span and the epoch of `forced`, if it names any.
-fn configuration(hosted: &Hosted, forced: &ForcedRange) -> Vec<Command> {
+fn configure_commands(hosted: &Hosted, forced: &ForcedRange) -> Vec<Command> {
     let Some(span) = Span::new(forced.start, forced.end).filter(|_| forced.epoch != 0) else {
         return Vec::new();
     };
     let epoch = RangeEpoch(forced.epoch);
     if let Some(applied) = hosted.range_config() {
-        return narrowing(applied, span, epoch);
+        return narrowing_commands(applied, span, epoch);
     }
     // The first configuration may be in its log, with a span that it has to give up.
     let history = hosted.descriptor.history.and_then(|history| History::try_from(history).ok());
@@ -318,7 +317,7 @@ fn configuration(hosted: &Hosted, forced: &ForcedRange) -> Vec<Command> {
 ///
 /// An epoch rises by at least one whenever the span is halved. Up to the epoch that splits alone
 /// would reach, the range therefore still has all of `span`.
-fn narrowing(applied: RangeConfig, span: Span, epoch: RangeEpoch) -> Vec<Command> {
+fn narrowing_commands(applied: RangeConfig, span: Span, epoch: RangeEpoch) -> Vec<Command> {
     if !applied.span.covers(span) {
         return Vec::new();
     }
@@ -336,7 +335,7 @@ fn narrowing(applied: RangeConfig, span: Span, epoch: RangeEpoch) -> Vec<Command
 }
 
 /// Returns the entry since which a running replica is the only member of its range, if it is.
-fn alone_since(hosted: &Hosted) -> Option<EntryId> {
+fn sole_member_since(hosted: &Hosted) -> Option<EntryId> {
     let membership = hosted.replica.membership();
     let own = hosted.group.replica;
     let is_alone = membership.members.keys().eq([&own]) && !membership.is_joint();
@@ -367,12 +366,15 @@ mod tests {
             Command::single(bare.with_apply_version(3).with_may_split(true))
         };
         let (all, half) = (Span::ALL, Span::ALL.halves().unwrap().0);
-        let from_all = |span, epoch| narrowing(applied(all, 1), span, RangeEpoch(epoch));
+        let from_all = |span, epoch| narrowing_commands(applied(all, 1), span, RangeEpoch(epoch));
         assert!(from_all(all, 1).is_empty());
         assert!(from_all(half, 2) == [configure(half, 2)]);
         assert!(from_all(all, 3) == [configure(all, 3).planned_for(RangeEpoch(1))]);
         let raised = configure(half, 4).planned_for(RangeEpoch(2));
         assert!(from_all(half, 4) == [configure(half, 2), raised]);
-        assert!(narrowing(applied(half, 2), all, RangeEpoch(3)).is_empty(), "it is never widened");
+        assert!(
+            narrowing_commands(applied(half, 2), all, RangeEpoch(3)).is_empty(),
+            "it is never widened"
+        );
     }
 }

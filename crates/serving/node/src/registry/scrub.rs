@@ -23,7 +23,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) type Engines = Mutex<BTreeMap<GroupId, Arc<Engine>>>;
 
 /// The scrubber of a node, driven by its idle flush and compaction workers.
-pub(super) struct Scrub {
+pub(super) struct ScrubScheduler {
     bytes_per_second: u64,
     clock: Arc<dyn Clock>,
     // Held while a step reads: one thread scrubs, and the others skip the step.
@@ -41,7 +41,7 @@ struct ScrubProgress {
     next_log_at: Duration,
 }
 
-impl Scrub {
+impl ScrubScheduler {
     /// Creates a scrubber that reads `bytes_per_second`; nothing if that is 0.
     pub(super) fn new(bytes_per_second: u64, clock: Arc<dyn Clock>) -> Self {
         let mut state = ScrubProgress::default();
@@ -167,7 +167,11 @@ mod tests {
     }
 
     /// Returns the first engine that `scrub` finds damaged.
-    fn first_damaged(scrub: &Scrub, clock: &SimClock, engines: &Engines) -> Option<GroupId> {
+    fn first_damaged(
+        scrub: &ScrubScheduler,
+        clock: &SimClock,
+        engines: &Engines,
+    ) -> Option<GroupId> {
         (0..200).find_map(|_| {
             clock.advance(STEP);
             scrub.step(engines).map(|(group, _)| group)
@@ -184,7 +188,7 @@ mod tests {
         disk.create_dir_all(Path::new("/data")).unwrap();
         let engines: Engines = Mutex::new((1..=3).map(|n| engine(&disk, n)).collect());
         let clock = Arc::new(SimClock::default());
-        let scrub = Scrub::new(10_000, clock.clone());
+        let scrub = ScrubScheduler::new(10_000, clock.clone());
         let read = || engines.lock().values().map(|e| e.stats().scrubbed_bytes).sum::<u64>();
         for _ in 0..10 {
             assert!(scrub.step(&engines).is_none());
@@ -213,7 +217,7 @@ mod tests {
         disk.create_dir_all(Path::new("/data")).unwrap();
         let engines: Engines = Mutex::new((1..=3).map(|n| engine(&disk, n)).collect());
         let clock = Arc::new(SimClock::default());
-        let scrub = Scrub::new(10_000, clock.clone());
+        let scrub = ScrubScheduler::new(10_000, clock.clone());
         for operation in [Operation::Read, Operation::Write] {
             disk.inject(Fault::new(operation, Effect::Eio).forever());
         }
@@ -229,7 +233,7 @@ mod tests {
         let disk = SimDisk::new();
         disk.create_dir_all(Path::new("/data")).unwrap();
         let engines: Engines = Mutex::new([engine(&disk, 1)].into());
-        assert!(Scrub::new(0, Arc::new(SimClock::default())).step(&engines).is_none());
+        assert!(ScrubScheduler::new(0, Arc::new(SimClock::default())).step(&engines).is_none());
         assert_eq!(engines.lock()[&group(1)].stats().scrubbed_bytes, 0);
     }
 }

@@ -2,9 +2,8 @@
 //! them. A leader that needs such a sector transfers its leadership.
 //!
 //! A *range* is a shard with its own Raft group. The `Registry` holds this node's replicas, a
-//! `Hosted` is one that is running, and a `GroupId` is a range ID with a replica ID. A replica is
-//! *hindered* if it cannot do a leader's work. In a split, the *parent* is the replica that passes
-//! half of its data to a new one.
+//! `Hosted` is one that is running, and a `GroupId` is a range ID with a replica ID. In a split,
+//! the *parent* is the replica that passes half of its data to a new one.
 //!
 //! Invariant: a bad sector never stops a replica. A node cannot know whether the other voters are
 //! able to continue without it, so the replica votes until a membership change removes it.
@@ -29,7 +28,7 @@ pub(super) enum Access {
     Background,
     /// A read, the applying of entries, or the sending of a snapshot: work that another leader
     /// could do.
-    Needed,
+    Foreground,
 }
 
 #[derive(Default)]
@@ -37,21 +36,21 @@ struct AffectedReplicas {
     /// The replicas with a bad sector, each with its first error.
     unreadable: BTreeMap<GroupId, String>,
     /// Those whose foreground work has needed the sector since the last check.
-    hindered: BTreeSet<GroupId>,
+    blocked: BTreeSet<GroupId>,
     /// Those that have recently transferred their leadership, each with that time.
     transfers: BTreeMap<GroupId, Duration>,
 }
 
 /// The bad sectors that this process has met. After a restart they are found again.
 #[derive(Default)]
-pub(super) struct Sectors(Mutex<AffectedReplicas>);
+pub(super) struct BadSectors(Mutex<AffectedReplicas>);
 
-impl Sectors {
+impl BadSectors {
     /// Reports a bad sector in the files of the replica `group`.
     pub(super) fn report(&self, group: GroupId, reason: &str, access: Access) {
         let mut state = self.0.lock();
-        if access == Access::Needed {
-            state.hindered.insert(group);
+        if access == Access::Foreground {
+            state.blocked.insert(group);
         }
         state.unreadable.entry(group).or_insert_with(|| {
             tracing::error!(
@@ -70,7 +69,7 @@ impl Registry {
     /// Returns the replicas with a bad sector, each with its first error.
     pub fn unreadable(&self) -> BTreeMap<GroupId, String> {
         let hosted = self.hosted();
-        let mut state = self.inner.store.sectors.0.lock();
+        let mut state = self.inner.store.bad_sectors.0.lock();
         let is_hosted =
             |group: &GroupId| hosted.get(&group.range).is_some_and(|h| h.group == *group);
         state.unreadable.retain(|group, _| is_hosted(group));
@@ -79,17 +78,17 @@ impl Registry {
 
     /// Transfers the leadership of the replicas that have needed a bad sector, or that are stuck in
     /// a split because they cannot pass their data to the new replica.
-    pub(super) fn relieve_hindered_leaders(&self) {
-        let mut hindered = std::mem::take(&mut self.inner.store.sectors.0.lock().hindered);
-        hindered.extend(self.stuck_parents());
+    pub(super) fn transfer_blocked_leaderships(&self) {
+        let mut blocked = std::mem::take(&mut self.inner.store.bad_sectors.0.lock().blocked);
+        blocked.extend(self.stuck_parents());
         let all = self.hosted();
-        for hosted in hindered.iter().filter_map(|group| all.get(&group.range)) {
+        for hosted in blocked.iter().filter_map(|group| all.get(&group.range)) {
             let Some(to) = self.next_voter(hosted) else { continue };
             if !hosted.leads() {
                 continue;
             }
             let now = self.inner.store.environment.clock.monotonic();
-            let transfers = &mut self.inner.store.sectors.0.lock().transfers;
+            let transfers = &mut self.inner.store.bad_sectors.0.lock().transfers;
             transfers.retain(|_, at| now.saturating_sub(*at) < TRANSFER_INTERVAL);
             if transfers.contains_key(&hosted.group) {
                 continue;

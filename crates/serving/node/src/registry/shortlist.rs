@@ -17,15 +17,15 @@ const INTERVAL_PER_ENGINE: Duration = Duration::from_micros(50);
 /// Maximum length of the shortlist.
 const LISTED_MAX: usize = 16;
 
-/// The state of one worker.
+/// The engines that one worker polls between its full scans.
 #[derive(Debug, Default)]
-pub(super) struct Shortlist {
+pub(super) struct EngineShortlist {
     listed: Vec<GroupId>,
     /// Monotonic time of the next full scan.
     full_scan_at: Duration,
 }
 
-impl Shortlist {
+impl EngineShortlist {
     /// Returns the time until the next full scan.
     pub(super) fn until_full_scan(&self, now: Duration) -> Duration {
         self.full_scan_at.saturating_sub(now)
@@ -77,7 +77,7 @@ mod tests {
     fn only_a_worker_with_many_engines_leaves_some_out_and_only_for_a_moment() {
         for (count, asked_between) in [(128, 128), (1_000, 2)] {
             let all: BTreeMap<_, _> = (0..count).map(|number| (group(number), ())).collect();
-            let (mut shortlist, now) = (Shortlist::default(), Duration::from_secs(1));
+            let (mut shortlist, now) = (EngineShortlist::default(), Duration::from_secs(1));
             assert_eq!(shortlist.candidates(&all, now).len(), all.len());
             [3, 7, 3, 5_000].into_iter().for_each(|number| shortlist.add(group(number)));
             assert_eq!(shortlist.candidates(&all, now).len(), asked_between);

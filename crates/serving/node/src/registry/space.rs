@@ -9,14 +9,15 @@
 //! With the default thresholds, a disk becomes `Scarce` below 640 MiB and `None` below 512 MiB. At
 //! 768 MiB it is `Scarce` again, and after 30 s there it has enough. No restart is needed.
 //!
-//! Free bytes and free inodes are each a [`Supply`] with its own thresholds. The scarcer one
-//! decides the level.
+//! Bytes and inodes have separate thresholds. The scarcer resource decides the level.
 //!
-//! A disk that writes nothing while data waits passes three stages. After 2 s it is *silent*, and
-//! the node accepts no more leaderships. After 5 s (later if it is merely slow) it *hangs*, and
-//! counts as `Scarce`. After 30 s it is *lost*, and the node stops serving clients. `Registry`
-//! holds the node's replicas, an *engine* is the LSM tree of one of them, and a *reactor* is a
-//! thread that runs them.
+//! A disk that writes nothing while data waits passes three stages:
+//! * After 2 s, the node accepts no more leaderships.
+//! * After 5 s (later if the disk is merely slow), the disk *hangs*, and counts as `Scarce`.
+//! * After 30 s, it has *timed out*, and the node stops serving clients.
+//!
+//! `Registry` holds the node's replicas, an *engine* is the LSM tree of one of them, and a
+//! *reactor* is a thread that runs them.
 
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -29,7 +30,7 @@ use holdfast_runtime::Stop;
 use holdfast_wire::peer::v1::Room;
 
 use super::headroom::{Headroom, freeable_bytes};
-use super::sync_time::SyncTime;
+use super::sync_time::SyncLatency;
 use super::{Registry, SpaceOptions};
 
 /// Time that a problem must last before it is reported. Under load, the journal is briefly full and
@@ -37,7 +38,7 @@ use super::{Registry, SpaceOptions};
 const REPORT_AFTER: Duration = Duration::from_secs(5);
 /// Time after which a disk that writes nothing gets no more leaderships. It is shorter than
 /// [`REPORT_AFTER`], so that of nodes whose disks hang together, none takes over from another.
-const SILENT_AFTER: Duration = Duration::from_secs(2);
+const NO_LEADERSHIP_AFTER: Duration = Duration::from_secs(2);
 /// Syncs that the journal may need in a row, for example to begin a segment, before it shows any
 /// progress. A slow disk counts as hanging only after this many times its mean sync latency.
 const SYNCS_UNSEEN_MAX: u64 = 4;
@@ -54,7 +55,7 @@ const RECOVER_AFTER: Duration = Duration::from_secs(30);
 
 /// All measurements of the disk as of the last check: its free space, and its hangs and failures.
 #[derive(Debug, Default)]
-pub(super) struct Space {
+pub(super) struct DiskState {
     /// The level of free space, a [`Room`] as an integer.
     room: AtomicI32,
     available_bytes: AtomicU64,
@@ -66,17 +67,17 @@ pub(super) struct Space {
     /// Whether bulk imports of keyspaces are rejected for lack of space.
     refuses_imports: AtomicBool,
     /// Clients' writes are rejected because the journal is full.
-    journal_refuses: Since,
+    journal_full: ConditionTimer,
     /// Logs do not advance because the journal is full.
-    logs_stand_still: Since,
+    logs_stalled: ConditionTimer,
     /// Data or a probe waits to be written to the journal, and nothing becomes durable.
-    disk_hangs: Since,
+    disk_hangs: ConditionTimer,
     /// A memtable cannot be flushed.
-    flushes_fail: Since,
+    flushes_fail: ConditionTimer,
     /// The monotonic time in milliseconds until which the node reports failing flushes.
     flushes_fail_until_ms: AtomicU64,
     /// Whether the disk has hung for [`HANG_MAX`].
-    is_disk_lost: AtomicBool,
+    has_disk_timed_out: AtomicBool,
     /// The durable end of the journal at the last check.
     durable: AtomicU64,
     /// The number of the journal's syncs at the last check, and their total time in milliseconds.
@@ -88,23 +89,23 @@ pub(super) struct Space {
     /// The monotonic time in milliseconds from which an idle disk is probed.
     probe_at_ms: AtomicU64,
     /// The disk has plenty of free space.
-    is_good: Since,
+    has_plenty: ConditionTimer,
     // Locked because the status reads it from any reactor.
-    sync_time: Mutex<SyncTime>,
+    sync_time: Mutex<SyncLatency>,
 }
 
 /// The time since which a condition holds, in milliseconds of the monotonic clock; `u64::MAX` if it
 /// does not hold.
 #[derive(Debug)]
-struct Since(AtomicU64);
+struct ConditionTimer(AtomicU64);
 
-impl Default for Since {
+impl Default for ConditionTimer {
     fn default() -> Self {
         Self(AtomicU64::new(u64::MAX))
     }
 }
 
-impl Since {
+impl ConditionTimer {
     fn note(&self, holds: bool, now: Duration) {
         let since = if holds { self.0.load(Ordering::Relaxed).min(millis(now)) } else { u64::MAX };
         self.0.store(since, Ordering::Relaxed);
@@ -124,18 +125,18 @@ impl Since {
 impl Registry {
     /// Returns the level of free space. A disk that hangs counts as scarce: other nodes should
     /// lead.
-    pub fn room(&self) -> Room {
+    pub fn space_level(&self) -> Room {
         let least = if self.does_disk_hang() { Room::Scarce } else { Room::Unspecified };
-        self.measured_room().max(least)
+        self.measured_space_level().max(least)
     }
 
-    fn measured_room(&self) -> Room {
+    fn measured_space_level(&self) -> Room {
         Room::try_from(self.inner.space.room.load(Ordering::Acquire)).unwrap_or_default()
     }
 
     /// Whether writes that add data are rejected because the disk is full.
     pub fn is_disk_full(&self) -> bool {
-        self.room() == Room::None
+        self.space_level() == Room::None
     }
 
     /// Whether imports are rejected, to keep the remaining space for the keyspaces in service.
@@ -163,19 +164,19 @@ impl Registry {
 
     /// Whether clients' writes have been refused for some seconds because the journal is full.
     pub fn is_journal_full(&self) -> bool {
-        self.inner.space.journal_refuses.has_lasted(REPORT_AFTER, self.now())
+        self.inner.space.journal_full.has_lasted(REPORT_AFTER, self.now())
     }
 
     /// Whether logs have not advanced for some seconds because the journal is full.
     pub fn do_logs_stand_still(&self) -> bool {
-        self.inner.space.logs_stand_still.has_lasted(REPORT_AFTER, self.now())
+        self.inner.space.logs_stalled.has_lasted(REPORT_AFTER, self.now())
     }
 
     /// Returns the time for which logs have not advanced, because the journal is full or the disk
     /// hangs.
     pub fn stalled_for(&self) -> Duration {
         let space = &self.inner.space;
-        let cause = if self.does_disk_hang() { &space.disk_hangs } else { &space.logs_stand_still };
+        let cause = if self.does_disk_hang() { &space.disk_hangs } else { &space.logs_stalled };
         cause.lasted(self.now())
     }
 
@@ -189,17 +190,17 @@ impl Registry {
 
     /// Whether the disk has hung for so long that clients have to use other nodes. The process
     /// cannot exit instead: a thread in an uninterruptible sync would keep its sockets open.
-    pub fn is_disk_lost(&self) -> bool {
-        self.inner.space.is_disk_lost.load(Ordering::Relaxed)
+    pub fn has_disk_timed_out(&self) -> bool {
+        self.inner.space.has_disk_timed_out.load(Ordering::Relaxed)
     }
 
     /// Whether the disk has written nothing to the journal for a moment while data waited.
     pub fn is_disk_silent(&self) -> bool {
-        self.inner.space.disk_hangs.has_lasted(SILENT_AFTER, self.now())
+        self.inner.space.disk_hangs.has_lasted(NO_LEADERSHIP_AFTER, self.now())
     }
 
     /// Whether a memtable cannot be flushed, or could not until recently. This is independent of
-    /// [`Self::room`]: the cause may be a user quota or a lack of file descriptors.
+    /// [`Self::space_level`]: the cause may be a user quota or a lack of file descriptors.
     pub fn do_flushes_fail(&self) -> bool {
         millis(self.now()) < self.inner.space.flushes_fail_until_ms.load(Ordering::Relaxed)
     }
@@ -210,25 +211,25 @@ impl Registry {
     }
 
     /// Monitors free space until the node stops.
-    pub async fn watch_space(self, stop: Stop) {
+    pub async fn monitor_disk(self, stop: Stop) {
         let interval = self.inner.options.space.check_interval;
         let journal = async {
-            let mut beat = holdfast_runtime::interval(interval);
+            let mut ticker = holdfast_runtime::interval(interval);
             loop {
                 self.check_journal();
-                if stop.or(beat.tick()).await.is_none() {
+                if stop.or(ticker.tick()).await.is_none() {
                     return;
                 }
             }
         };
         // A separate loop, because the query for free space blocks if the disk hangs.
         let space = async {
-            let mut beat = holdfast_runtime::interval(interval);
+            let mut ticker = holdfast_runtime::interval(interval);
             let mut headroom = None;
             loop {
                 let checked = stop.or(self.check_space()).await;
                 stop.or(self.adjust_headroom(&mut headroom)).await;
-                if checked.is_none() || stop.or(beat.tick()).await.is_none() {
+                if checked.is_none() || stop.or(ticker.tick()).await.is_none() {
                     return;
                 }
             }
@@ -246,8 +247,8 @@ impl Registry {
         let now = self.now();
         let stats = journal.stats();
         space.sync_time.lock().check(&stats, now);
-        space.journal_refuses.note(journal.is_out_of_space(), now);
-        space.logs_stand_still.note(self.inner.admission.is_waiting_for_room(), now);
+        space.journal_full.note(journal.is_out_of_space(), now);
+        space.logs_stalled.note(self.inner.admission.is_waiting_for_room(), now);
         space.flushes_fail.note(self.inner.store.jobs.has_failing_flush(), now);
         if space.flushes_fail.has_lasted(FLUSH_FAILURE_MAX, now) {
             space.flushes_fail_until_ms.store(millis(now + RECOVER_AFTER), Ordering::Relaxed);
@@ -272,7 +273,7 @@ impl Registry {
         let has_responded = syncs > 0 || space.was_probing.load(Ordering::Relaxed) && !is_probing;
         space.disk_hangs.note(is_unchanged && !has_responded && (durable < end || is_probing), now);
         let is_lost = space.disk_hangs.has_lasted(HANG_MAX, now);
-        match (space.is_disk_lost.swap(is_lost, Ordering::Relaxed), is_lost) {
+        match (space.has_disk_timed_out.swap(is_lost, Ordering::Relaxed), is_lost) {
             (false, true) => tracing::error!(
                 "the disk has not responded for {HANG_MAX:?}: rejecting requests until it does; \
                  check or replace the disk"
@@ -309,10 +310,12 @@ impl Registry {
         let options = &self.inner.options;
         let disk = deps.environment.disk.clone();
         let dir = options.data_dir.clone();
-        let good = options.space.recover_above_bytes;
+        let recover_above = options.space.recover_above_bytes;
         let query = move || {
             let space = disk.space(&dir)?;
-            if let Err(error) = disk.keep_reserve(space.available_bytes.saturating_sub(good)) {
+            if let Err(error) =
+                disk.keep_reserve(space.available_bytes.saturating_sub(recover_above))
+            {
                 tracing::debug!(%error, "cannot keep disk space in reserve");
             }
             Ok::<_, std::io::Error>(space)
@@ -326,28 +329,28 @@ impl Registry {
 
     fn note_space(&self, found: &DiskSpace) {
         let (space, options) = (&self.inner.space, &self.inner.options.space);
-        let bytes = Supply::of_bytes(found, options);
-        let scarcest = Supply::scarcest(found, options);
+        let bytes = FreeResource::of_bytes(found, options);
+        let scarcest = FreeResource::scarcest(found, options);
         let level = scarcest.level();
         let lacks_inodes = scarcest.resource == Resource::Inodes;
         *space.scarce_inodes.lock() = lacks_inodes.then_some(scarcest.available);
         space.available_bytes.store(bytes.available, Ordering::Relaxed);
         let usable = if level == Level::Exhausted { 0 } else { bytes.available };
-        space.room_bytes.store(usable.saturating_sub(bytes.full), Ordering::Relaxed);
+        space.room_bytes.store(usable.saturating_sub(bytes.read_only_below), Ordering::Relaxed);
         space.is_known.store(true, Ordering::Release);
         // An import is fast, and continues until the next check has reached the other nodes.
-        let reserve = (found.total_bytes / 10).min(bytes.good.saturating_mul(2));
+        let reserve = (found.total_bytes / 10).min(bytes.recover_above.saturating_mul(2));
         let is_tight = level != Level::Plentiful || bytes.available < reserve;
         space.refuses_imports.store(is_tight, Ordering::Relaxed);
-        let before = self.measured_room();
+        let before = self.measured_space_level();
         let now = self.now();
-        space.is_good.note(level == Level::Plentiful, now);
-        let room = room(before, level, space.is_good.has_lasted(RECOVER_AFTER, now));
+        space.has_plenty.note(level == Level::Plentiful, now);
+        let room = next_space_level(before, level, space.has_plenty.has_lasted(RECOVER_AFTER, now));
         self.memory().set_disk_low(room != Room::Unspecified);
         // The journal has a copy of recent writes. Freeing it takes flushes, which need space
         // first.
         // Without inodes the journal keeps its spare segments, since it could not create others.
-        let can_flush = !lacks_inodes && bytes.available >= bytes.full / 2;
+        let can_flush = !lacks_inodes && bytes.available >= bytes.read_only_below / 2;
         self.journal().want_space(room == Room::None && can_flush);
         if room != before {
             space.room.store(room.into(), Ordering::Release);
@@ -366,16 +369,16 @@ enum Resource {
 
 /// The free amount of a resource, and its thresholds.
 #[derive(Clone, Copy, Debug)]
-struct Supply {
+struct FreeResource {
     resource: Resource,
     available: u64,
     /// Writes that add data are rejected below this.
-    full: u64,
+    read_only_below: u64,
     /// They are accepted again from this on.
-    good: u64,
+    recover_above: u64,
 }
 
-/// The position of a supply among its thresholds.
+/// The position of a free amount among its thresholds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Level {
     Exhausted,
@@ -386,36 +389,44 @@ enum Level {
     Plentiful,
 }
 
-impl Supply {
+impl FreeResource {
     fn of_bytes(space: &DiskSpace, options: &SpaceOptions) -> Self {
-        let (full, good) = (options.read_only_below_bytes, options.recover_above_bytes);
-        Self { resource: Resource::Bytes, available: space.available_bytes, full, good }
+        let (read_only_below, recover_above) =
+            (options.read_only_below_bytes, options.recover_above_bytes);
+        Self {
+            resource: Resource::Bytes,
+            available: space.available_bytes,
+            read_only_below,
+            recover_above,
+        }
     }
 
-    /// Returns the supply with the lowest level; that of bytes if they are equal.
+    /// Returns the resource with the lowest level; bytes if the levels are equal.
     fn scarcest(space: &DiskSpace, options: &SpaceOptions) -> Self {
         let bytes = Self::of_bytes(space, options);
         let inodes = space.inodes.map(|inodes| Self {
             resource: Resource::Inodes,
             available: inodes.available,
-            full: options.read_only_below_inodes,
-            good: options.recover_above_inodes(),
+            read_only_below: options.read_only_below_inodes,
+            recover_above: options.recover_above_inodes(),
         });
         inodes.filter(|inodes| inodes.level() < bytes.level()).unwrap_or(bytes)
     }
 
     fn level(&self) -> Level {
         match self.available {
-            available if available < self.full => Level::Exhausted,
-            available if available < self.full.midpoint(self.good) => Level::Low,
-            available if available < self.good => Level::Sufficient,
+            available if available < self.read_only_below => Level::Exhausted,
+            available if available < self.read_only_below.midpoint(self.recover_above) => {
+                Level::Low
+            }
+            available if available < self.recover_above => Level::Sufficient,
             _ => Level::Plentiful,
         }
     }
 
-    /// Logs that this supply has changed the disk's state from `before` to `room`.
+    /// Logs that this resource has changed the disk's state from `before` to `room`.
     fn log(&self, before: Room, room: Room) {
-        let Self { available, good, .. } = *self;
+        let Self { available, recover_above, .. } = *self;
         let (low, gone, remedy) = match self.resource {
             Resource::Bytes => (
                 "disk space is low",
@@ -425,7 +436,7 @@ impl Supply {
             Resource::Inodes => (
                 "the disk is low on inodes",
                 "the disk is almost out of inodes",
-                format!("delete files of other programs until {good} inodes are free"),
+                format!("delete files of other programs until {recover_above} inodes are free"),
             ),
         };
         match room {
@@ -449,15 +460,15 @@ impl Supply {
     }
 }
 
-/// Returns the state of a disk whose scarcest supply is at `level`, and whose state was `before`.
+/// Returns the state of a disk whose scarcest resource is at `level`, and whose state was `before`.
 ///
 /// Space becomes scarce halfway between the two thresholds, so that a disk that fills up slowly has
 /// lost its leaderships before anything is rejected. Above the higher threshold, all writes are
-/// accepted again. There is enough space once that has lasted (`is_good`).
-fn room(before: Room, level: Level, is_good: bool) -> Room {
+/// accepted again. There is enough space once that has lasted (`has_plenty`).
+fn next_space_level(before: Room, level: Level, has_plenty: bool) -> Room {
     match before {
         _ if level == Level::Exhausted => Room::None,
-        _ if is_good => Room::Unspecified,
+        _ if has_plenty => Room::Unspecified,
         Room::None if level == Level::Plentiful => Room::Scarce,
         Room::Unspecified if level >= Level::Sufficient => Room::Unspecified,
         Room::Unspecified | Room::Scarce => Room::Scarce,
@@ -471,15 +482,15 @@ mod tests {
 
     #[test]
     fn what_passes_within_a_moment_does_not_last() {
-        let full = Since::default();
+        let read_only_below = ConditionTimer::default();
         let second = Duration::from_secs(1);
-        let has_lasted = |now| full.has_lasted(REPORT_AFTER, now);
+        let has_lasted = |now| read_only_below.has_lasted(REPORT_AFTER, now);
         assert!(!has_lasted(100 * second));
-        full.note(true, second);
-        full.note(true, 5 * second);
+        read_only_below.note(true, second);
+        read_only_below.note(true, 5 * second);
         assert!(!has_lasted(5 * second) && has_lasted(6 * second));
-        full.note(false, 6 * second);
-        full.note(true, 7 * second);
+        read_only_below.note(false, 6 * second);
+        read_only_below.note(true, 7 * second);
         assert!(!has_lasted(11 * second));
     }
 
@@ -511,12 +522,16 @@ mod tests {
         };
         for disk in [&by_bytes as &dyn Fn(u64) -> DiskSpace, &by_inodes] {
             let mut now = Room::Unspecified;
-            for (available, is_good, expected) in steps {
-                now = room(now, Supply::scarcest(&disk(available), &options).level(), is_good);
+            for (available, has_plenty, expected) in steps {
+                now = next_space_level(
+                    now,
+                    FreeResource::scarcest(&disk(available), &options).level(),
+                    has_plenty,
+                );
                 assert_eq!(now, expected, "{:?}", disk(available));
             }
         }
         let disabled = SpaceOptions { read_only_below_inodes: 0, ..options };
-        assert_eq!(Supply::scarcest(&by_inodes(0), &disabled).level(), Level::Plentiful);
+        assert_eq!(FreeResource::scarcest(&by_inodes(0), &disabled).level(), Level::Plentiful);
     }
 }

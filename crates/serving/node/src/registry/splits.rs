@@ -38,22 +38,22 @@ use tokio::sync::oneshot;
 
 use super::changes::RangeLock;
 use super::opening::is_lack_of_resources;
-use super::{Inner, Registry, RegistryError};
+use super::{Registry, RegistryError, RegistryState};
 
 /// Pause before the next attempt to start a child that was stopped for its seed.
 const RESTART_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Gives a replica access to its parent or child in the `Registry`, which holds this node's
 /// replicas. Weak, because the registry holds these replicas.
-pub(super) struct Family(pub(super) Weak<Inner>);
+pub(super) struct RegistrySplitHost(pub(super) Weak<RegistryState>);
 
-impl Family {
+impl RegistrySplitHost {
     fn registry(&self) -> Option<Registry> {
         self.0.upgrade().map(|inner| Registry { inner })
     }
 }
 
-impl Relatives for Family {
+impl Relatives for RegistrySplitHost {
     /// Returns the epoch of `range` in this node's cluster map.
     fn published_epoch(&self, range: RangeId) -> Option<RangeEpoch> {
         let map = self.0.upgrade()?.deps.map.load();
@@ -170,9 +170,9 @@ impl Registry {
             Err(error) => return drop(report.send(Err(error))),
         };
         let (seeded, heritage) = staged.install(&child.replica).await;
-        if self.inner.deps.identity.fence().holds(child.group.range) {
-            // A disaster recovery holds the range. It inspects the child as soon as the parent is
-            // done, so the child must be running by then.
+        if self.inner.deps.identity.fence().isolates(child.group.range) {
+            // A disaster recovery has isolated the range. It inspects the child as soon as the
+            // parent is done, so the child must be running by then.
             self.restart_child(&child, heritage, lock).await;
             drop(report.send(seeded));
         } else {

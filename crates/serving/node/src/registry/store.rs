@@ -24,8 +24,8 @@ use prost::Message;
 use tokio::sync::oneshot;
 
 use super::forked::forked_in;
-use super::jobs::Jobs;
-use super::sectors::Sectors;
+use super::jobs::BackgroundJobs;
+use super::sectors::BadSectors;
 use super::{Fatal, RegistryError, RegistryOptions};
 
 /// Longest pause of the journal's writer while the journal accepts writes.
@@ -46,29 +46,29 @@ pub struct Environment {
 #[derive(Debug, Default)]
 pub(super) struct JournalContents {
     /// The intact replicas, which are to be opened.
-    pub(super) whole: Vec<(GroupId, ReplicaDescriptor)>,
+    pub(super) intact: Vec<(GroupId, ReplicaDescriptor)>,
     /// Replicas whose logs have lost durable records. They are never opened again.
     pub(super) retired: Vec<GroupId>,
     /// The position of the journal's end, and `true` if no durable record was lost there.
     pub(super) journal_end: (u64, bool),
 }
 
-pub(super) struct Store {
+pub(super) struct NodeStorage {
     pub(super) environment: Environment,
     pub(super) journal: Arc<Journal>,
     /// The caches and memory budgets that all engines share.
     pub(super) memory: Arc<Shared>,
     /// The workers that flush and compact.
-    pub(super) jobs: Jobs,
+    pub(super) jobs: BackgroundJobs,
     /// The replicas with an unreadable disk sector.
-    pub(super) sectors: Arc<Sectors>,
+    pub(super) bad_sectors: Arc<BadSectors>,
     data_dir: PathBuf,
     engine_options: EngineOptions,
     is_stopping: Arc<AtomicBool>,
     writer: Mutex<Option<Worker>>,
 }
 
-impl Store {
+impl NodeStorage {
     pub(super) fn open(
         environment: Environment,
         options: &RegistryOptions,
@@ -83,7 +83,7 @@ impl Store {
             options.journal.clone(),
         )?;
         recovery.damage.iter().for_each(|(file, offset)| log_damage(file, *offset));
-        let whole = recovery
+        let intact = recovery
             .groups
             .iter()
             .map(|g| {
@@ -93,22 +93,22 @@ impl Store {
             })
             .collect::<Result<Vec<_>, RegistryError>>()?;
         tracing::info!(
-            replicas = whole.len(),
+            replicas = intact.len(),
             bytes = recovery.scanned_bytes,
             torn_tail = recovery.torn_tail,
             "journal recovered"
         );
         let memory = Shared::with_clock(options.memory.clone(), environment.clock.clone())?;
         let memory = Arc::new(memory);
-        let sectors = Arc::<Sectors>::default();
-        let jobs = Jobs::start(
+        let bad_sectors = Arc::<BadSectors>::default();
+        let jobs = BackgroundJobs::start(
             (workers, options.job_threads),
             options.scrub_bytes_per_second,
             journal.clone(),
             memory.clone(),
             environment.clock.clone(),
             fatal.clone(),
-            sectors.clone(),
+            bad_sectors.clone(),
         )?;
         let is_stopping = Arc::new(AtomicBool::new(false));
         let work = JournalWork {
@@ -124,14 +124,14 @@ impl Store {
             journal,
             memory,
             jobs,
-            sectors,
+            bad_sectors,
             data_dir: options.data_dir.clone(),
             engine_options: engine_options(options.memtable_bytes),
             is_stopping,
             writer: Mutex::new(Some(writer)),
         };
         let journal_end = (recovery.end, !recovery.lost_end);
-        Ok((store, JournalContents { whole, retired: recovery.retired, journal_end }))
+        Ok((store, JournalContents { intact, retired: recovery.retired, journal_end }))
     }
 
     /// Returns the directory of a replica's files.
@@ -188,7 +188,7 @@ impl Store {
     }
 
     /// Durably renames a replica's directory, and that of a snapshot which has arrived for it, so
-    /// that they are among [`Store::remains`]. With `is_kept`, only the latter.
+    /// that they are among [`NodeStorage::abandoned_dirs`]. With `is_kept`, only the latter.
     pub(super) fn remove_dir(&self, group: GroupId, is_kept: bool) -> Result<(), RegistryError> {
         let disk = &*self.environment.disk;
         let dir = self.replica_dir(group);
@@ -203,7 +203,7 @@ impl Store {
     /// Directories of replicas that the journal does not know are logged and left alone: absence
     /// from the journal is no evidence that a replica may be destroyed. Partially received
     /// snapshots and the staged links of a split are removed, since no replica needs them.
-    pub(super) fn report_strays(
+    pub(super) fn clean_up_ranges_dir(
         &self,
         retired: &[GroupId],
     ) -> Result<BTreeSet<GroupId>, RegistryError> {
@@ -233,7 +233,7 @@ impl Store {
 
     /// Returns the directories of removed replicas, and of snapshots never installed, whose
     /// space is not free yet.
-    pub(super) fn remains(&self) -> Result<Vec<PathBuf>, RegistryError> {
+    pub(super) fn abandoned_dirs(&self) -> Result<Vec<PathBuf>, RegistryError> {
         let mut found = self.environment.disk.list(&self.ranges_dir())?;
         found.retain(|path| holdfast_lsm::is_remains(path));
         Ok(found)
@@ -259,8 +259,8 @@ fn log_damage(file: &Path, offset: u64) {
 }
 
 /// Durably renames the snapshots in `ranges` that have arrived for the directories that `is_owner`
-/// accepts, so that they are among [`Store::remains`]. Deletes one that cannot be renamed, and
-/// continues with the others if that fails, too.
+/// accepts, so that they are among [`NodeStorage::abandoned_dirs`]. Deletes one that cannot be
+/// renamed, and continues with the others if that fails, too.
 fn abandon_staged(
     disk: &dyn Disk,
     ranges: &Path,

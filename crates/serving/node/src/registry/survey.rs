@@ -80,7 +80,7 @@ impl Registry {
         let now = self.inner.deps.environment.clock.monotonic();
         // The recovery may have restarted the replica, which then no longer knows when it last
         // heard from a leader.
-        let before_hold = self.inner.held.lock().get(&hosted.group).copied().flatten();
+        let before_hold = self.inner.isolated_replicas.lock().get(&hosted.group).copied().flatten();
         let heard_ago = replica.heard_ago().or(before_hold.map(|at| now.saturating_sub(at)));
         // For a moment after a snapshot is installed, the log ends before it.
         let applied = status.applied.map(entry_id);

@@ -5,21 +5,21 @@ use std::time::Duration;
 
 use holdfast_journal::Stats;
 
-use crate::recent::Recent;
+use crate::recent::RecentLatencies;
 
 /// Number of samples of which the median is taken, so that a brief pause has no effect.
 const CHECKS: usize = 7;
 
 /// The sync time at the last checks of the disk.
 #[derive(Debug, Default)]
-pub(super) struct SyncTime {
+pub(super) struct SyncLatency {
     /// The number and the total time of the syncs that had finished at the last check.
     finished: (u64, Duration),
     /// The latest samples.
-    means: Recent<CHECKS>,
+    means: RecentLatencies<CHECKS>,
 }
 
-impl SyncTime {
+impl SyncLatency {
     /// Takes a sample: the mean of the syncs since the last check, or the age of one in progress.
     pub(super) fn check(&mut self, stats: &Stats, now: Duration) {
         let finished = (stats.syncs + stats.probes, stats.sync_times.total + stats.probe_time);
@@ -36,7 +36,7 @@ impl SyncTime {
     /// Returns the median; `None` in the first seconds.
     pub(super) fn median(&self) -> Option<Duration> {
         // The longest sample after the longer half is dropped.
-        self.means.max_without(CHECKS / 2)
+        self.means.max_without_outliers(CHECKS / 2)
     }
 }
 
@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn a_sync_in_progress_counts_and_probes_show_the_recovery() {
-        let (mut time, mut stats) = (SyncTime::default(), Stats::default());
+        let (mut time, mut stats) = (SyncLatency::default(), Stats::default());
         stats.sync_began = Some(Duration::ZERO);
         (1..=7).for_each(|second| time.check(&stats, second * SECOND));
         assert_eq!(time.median(), Some(4 * SECOND));

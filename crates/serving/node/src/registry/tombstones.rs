@@ -29,14 +29,14 @@ pub(super) struct Tombstones {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     // Never held while waiting for the disk.
-    ids: Mutex<Ids>,
+    ids: Mutex<RemovedIds>,
     /// The number of changes that are on disk. Held across a write of the file, so that writes do
     /// not overtake each other.
     saved: Mutex<u64>,
 }
 
 #[derive(Default)]
-struct Ids {
+struct RemovedIds {
     highest: BTreeMap<RangeId, ReplicaId>,
     /// The number of changes since the start.
     changes: u64,
@@ -49,7 +49,7 @@ impl Tombstones {
         let tombstones = record.unwrap_or_default().highest.into_iter();
         let highest =
             tombstones.map(|one| (RangeId(one.range_id), ReplicaId(one.replica_id))).collect();
-        let ids = Mutex::new(Ids { highest, changes: 0 });
+        let ids = Mutex::new(RemovedIds { highest, changes: 0 });
         Ok(Self { disk, dir, ids, saved: Mutex::default() })
     }
 

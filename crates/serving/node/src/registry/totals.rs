@@ -21,10 +21,10 @@ pub struct EngineTotals {
 impl Registry {
     /// Returns the totals of all engines.
     pub fn engine_totals(&self) -> EngineTotals {
-        // The counters of removed engines. Locked throughout, so that no engine is missed or
-        // counted twice while it is being removed.
-        let gone = self.inner.gone.lock();
-        let mut total = EngineTotals { stats: *gone, ..EngineTotals::default() };
+        // Locked throughout, so that no engine is missed or counted twice while it is being
+        // removed.
+        let removed = self.inner.removed_engine_stats.lock();
+        let mut total = EngineTotals { stats: *removed, ..EngineTotals::default() };
         for hosted in self.hosted().values() {
             let stats = hosted.engine.stats();
             let style = hosted.engine.options().compaction_style;
@@ -39,9 +39,9 @@ impl Registry {
     /// Removes a replica from the running ones. Keeps the counters of its engine, and the revision
     /// and log index that it had reached.
     pub(super) fn remove(&self, range: RangeId) {
-        let mut gone = self.inner.gone.lock();
+        let mut removed = self.inner.removed_engine_stats.lock();
         if let Some(hosted) = self.hosted().get(&range) {
-            add_counters(&mut gone, &hosted.engine.stats());
+            add_counters(&mut removed, &hosted.engine.stats());
             self.inner.last_points.note(range, hosted.replica.reader().point());
         }
         self.inner.replicas.rcu(|old| {

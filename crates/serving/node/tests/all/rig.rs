@@ -18,7 +18,7 @@ use holdfast_gateway::ForwardHandler;
 use holdfast_model::{ClusterId, NodeId, RangeId, ReplicaId};
 use holdfast_node::identity::Identity;
 use holdfast_node::peers::{
-    InboundHandler, InboundSession, PeerService, Route, SnapshotSink, SyncTotals, Transport,
+    InboundHandler, InboundSession, JournalSyncStats, PeerService, Route, SnapshotSink, Transport,
     TransportDeps, TransportOptions,
 };
 use holdfast_node::versions::{NEWEST, Versions};
@@ -53,7 +53,7 @@ impl Clock for VirtualClock {
 }
 
 /// The syncs of a log at a time after the start of its node.
-pub type SyncsAt = fn(Duration) -> SyncTotals;
+pub type SyncsAt = fn(Duration) -> JournalSyncStats;
 
 /// The data that a handler has received.
 #[derive(Debug, Default)]
@@ -83,7 +83,7 @@ pub struct TestHandler {
 
 impl InboundHandler for TestHandler {
     /// Answers every request with its own previous position, after a turn of the reactor.
-    fn session(&self, route: Route, capacity: usize) -> Result<InboundSession, wire::Refusal> {
+    fn open_session(&self, route: Route, capacity: usize) -> Result<InboundSession, wire::Refusal> {
         if route.range.0 >= 100 {
             return Err(holdfast_node::peers::unknown_replica(route));
         }
@@ -98,7 +98,7 @@ impl InboundHandler for TestHandler {
         Ok(InboundSession { requests, responses: responses.boxed() })
     }
 
-    fn request(&self, route: Route, body: Body) -> BoxFuture<'static, Body> {
+    fn handle_request(&self, route: Route, body: Body) -> BoxFuture<'static, Body> {
         Box::pin(async move {
             match body {
                 Body::Vote(_) if route.range.0 == 99 => std::future::pending().await,
@@ -107,13 +107,13 @@ impl InboundHandler for TestHandler {
                     ..Default::default()
                 })),
                 Body::Heartbeat(_) => Body::HeartbeatResponse(wire::AppendResponse::default()),
-                _ => Body::Refusal(holdfast_node::peers::busy("not in this test")),
+                _ => Body::Refusal(holdfast_node::peers::busy_refusal("not in this test")),
             }
         })
     }
 
     /// Offers the bytes received before a snapshot broke off, so that they are not sent again.
-    fn offer(
+    fn handle_snapshot_offer(
         &self,
         _: NodeId,
         _: wire::SnapshotHeader,
@@ -123,7 +123,7 @@ impl InboundHandler for TestHandler {
         Box::pin(async move { Ok(wire::SnapshotOffer { files }) })
     }
 
-    fn snapshot(
+    fn begin_snapshot(
         &self,
         _: NodeId,
         _: wire::SnapshotHeader,
@@ -136,12 +136,12 @@ impl InboundHandler for TestHandler {
         self.heard.disk_hangs.load(Ordering::Relaxed)
     }
 
-    fn syncs(&self) -> SyncTotals {
+    fn journal_sync_stats(&self) -> JournalSyncStats {
         let syncs = *self.heard.syncs.lock();
         syncs.map(|syncs| syncs(self.began.elapsed())).unwrap_or_default()
     }
 
-    fn forwarding(&self, range: RangeId) {
+    fn on_forward(&self, range: RangeId) {
         self.heard.forwarded.store(range.0, Ordering::Relaxed);
     }
 
@@ -348,7 +348,7 @@ pub fn options() -> TransportOptions {
     TransportOptions {
         heartbeat_batch: Duration::from_millis(20),
         ping: Duration::from_millis(250),
-        silent_after: Duration::from_millis(750),
+        unreachable_after: Duration::from_millis(750),
         clock_offset_max: Duration::from_millis(500),
         connect_timeout: Duration::from_secs(1),
         reconnect_max: Duration::from_secs(1),

@@ -1,11 +1,11 @@
 //! Sizes that follow the machine.
 
-use holdfast_node::config::{Config, Machine, Sources};
+use holdfast_node::config::{Config, MachineResources, Sources};
 
 const MIB: u64 = 1 << 20;
 
 fn on(memory_bytes: u64, files: u64, sets: &[&str]) -> Config {
-    let machine = Machine { memory_bytes: Some(memory_bytes), files: Some(files) };
+    let machine = MachineResources { memory_bytes: Some(memory_bytes), files: Some(files) };
     let sets = sets.iter().map(|set| (*set).to_owned()).collect();
     Config::load(&Sources { sets, machine, ..Sources::default() }).unwrap()
 }

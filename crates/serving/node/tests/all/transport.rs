@@ -10,7 +10,7 @@ use futures_util::stream::FuturesUnordered;
 use holdfast_cluster::OtherNodes;
 use holdfast_gateway::{ForwardError, ForwardSender};
 use holdfast_model::{ClusterId, NodeId};
-use holdfast_node::peers::{PeerVerdict, SyncTotals};
+use holdfast_node::peers::{JournalSyncStats, PeerVerdict};
 use holdfast_replica::{PeerAddress, PeerError, Peers, SnapshotSource};
 use holdfast_wire::peer::v1::{
     AppendRequest, ForwardRead, ForwardRequest, ForwardScan, ForwardWatchRequest, ReportRequest,
@@ -621,10 +621,10 @@ async fn snapshots_of_two_nodes_arrive_no_faster_than_that_of_one() {
 
 /// Returns the syncs of a log that has a hundred a second. From the fifteenth second on, they take
 /// sixteen times as long.
-fn disturbed(at: Duration) -> SyncTotals {
+fn disturbed(at: Duration) -> JournalSyncStats {
     let late = at.saturating_sub(Duration::from_secs(15));
     let count = u64::try_from(at.as_millis() / 10).unwrap();
-    SyncTotals { count, took: at / 32 + late * 15 / 32, ..SyncTotals::default() }
+    JournalSyncStats { count, took: at / 32 + late * 15 / 32, ..JournalSyncStats::default() }
 }
 
 /// Starts two nodes with fast snapshots, the second one with a log that is [`disturbed`]. Returns
@@ -658,7 +658,8 @@ async fn a_node_that_has_to_receive_snapshots_slowly_sends_them_slowly_too() {
 async fn a_snapshot_for_which_a_long_log_waits_is_received_fast_however_late_syncs_are() {
     let net = TestNet::new();
     let (one, two) = fast_pair(&net, Duration::from_secs(14)).await;
-    *one.heard.syncs.lock() = Some(|_| SyncTotals { is_filling: true, ..SyncTotals::default() });
+    *one.heard.syncs.lock() =
+        Some(|_| JournalSyncStats { is_filling: true, ..JournalSyncStats::default() });
     let started = tokio::time::Instant::now();
     let source = Box::new(Content { chunks: 64, sent: 0 });
     let sent = one.transport.send_snapshot(&replica(1), SnapshotHeader::default(), source);

@@ -31,13 +31,13 @@ use tokio::sync::watch;
 use tonic::transport::Channel;
 
 use super::{Transport, WINDOWS};
-use crate::peers::conn::Conn;
+use crate::peers::conn::PeerStream;
 use crate::peers::lanes;
 use crate::peers::link::PeerNode;
 
 /// Largest request that is sent on a shared stream. A larger one is a separate gRPC request, so
 /// that nothing waits behind it.
-const SHORT_BYTES_MAX: usize = 256 * 1024;
+const SHARED_STREAM_BYTES_MAX: usize = 256 * 1024;
 
 impl ForwardSender for Transport {
     fn forward(
@@ -46,18 +46,17 @@ impl ForwardSender for Transport {
         mut request: wire::ForwardRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<wire::ForwardResponse, ForwardError>> {
-        // `silence(silences)` completes when the peer stops responding.
-        let (node, silences) = match self.present(to) {
+        let (node, outages) = match self.reachable_peer(to) {
             Ok(present) => present,
             Err(error) => return Box::pin(async { Err(error) }),
         };
         // Tells this node's replica of the range, if it has one, to expect reads.
         if let Some(inbound) = self.inner.inbound.get() {
-            inbound.forwarding(RangeId(request.range_id));
+            inbound.on_forward(RangeId(request.range_id));
         }
         // If the peer stops responding, the request fails early: the range soon has another leader,
         // where the caller can repeat the operation.
-        let silent = move || Err(ForwardError::Unknown(to, "it stopped responding".into()));
+        let unresponsive = move || Err(ForwardError::Unknown(to, "it stopped responding".into()));
         // Uses a shared stream if one suits the request, and otherwise a gRPC request of its own.
         if let Some(conn) = self.stream(&node, &request) {
             let pending = conn.forward(request, timeout);
@@ -66,7 +65,7 @@ impl ForwardSender for Transport {
                 tokio::select! {
                     biased;
                     result = pending.wait(timeout) => forwarded(to, result),
-                    () = silence(silences) => silent(),
+                    () = until_unresponsive(outages) => unresponsive(),
                 }
             });
         }
@@ -77,7 +76,7 @@ impl ForwardSender for Transport {
             let result = tokio::select! {
                 biased;
                 result = holdfast_runtime::timeout(timeout, client.forward(request)) => result,
-                () = silence(silences) => return silent(),
+                () = until_unresponsive(outages) => return unresponsive(),
             };
             match result {
                 Err(_) => Err(ForwardError::Unknown(to, "the request timed out".into())),
@@ -94,14 +93,14 @@ impl ForwardSender for Transport {
     ) -> BoxFuture<'static, Result<BoxStream<'static, wire::ForwardWatchResponse>, ForwardError>>
     {
         let range = RangeId(request.range_id);
-        let client = self.present(to).and_then(|(node, silences)| {
+        let client = self.reachable_peer(to).and_then(|(node, outages)| {
             let connection = self.inner.watch_connection(&node, range);
-            Ok((connection.map_err(|error| ForwardError::NotSent(to, error))?, silences))
+            Ok((connection.map_err(|error| ForwardError::NotSent(to, error))?, outages))
         });
         (request.cluster_id, request.from_node) = self.sender_ids();
         let limit = self.inner.options.connect_timeout;
         Box::pin(async move {
-            let (connection, silences) = client?;
+            let (connection, outages) = client?;
             let mut client = connection.client.clone();
             let opened = holdfast_runtime::timeout(limit, client.forward_watch(request)).await;
             match opened {
@@ -109,7 +108,7 @@ impl ForwardSender for Transport {
                 Ok(Err(status)) => Err(forward_error(to, &status)),
                 Ok(Ok(response)) => {
                     // The watch can continue elsewhere long before this connection times out.
-                    let items = response.into_inner().take_until(silence(silences));
+                    let items = response.into_inner().take_until(until_unresponsive(outages));
                     // An error ends the stream, as the contract of `watch` requires.
                     let items = tokio_stream::StreamExt::map_while(items, move |item| {
                         let _held_while_open = &connection;
@@ -134,15 +133,18 @@ impl ForwardSender for Transport {
 
 impl Transport {
     /// Returns a reachable peer, and a receiver that changes when the peer stops responding.
-    fn present(&self, to: NodeId) -> Result<(Arc<PeerNode>, watch::Receiver<u64>), ForwardError> {
+    fn reachable_peer(
+        &self,
+        to: NodeId,
+    ) -> Result<(Arc<PeerNode>, watch::Receiver<u64>), ForwardError> {
         let not_sent = |e: String| ForwardError::NotSent(to, e);
         let node = self.inner.node(to).map_err(|e| not_sent(e.to_string()))?;
-        // Subscribed before the check, so that a silence that begins after the check is counted.
-        let silences = node.silences.subscribe();
-        if !node.is_present.load(Ordering::Acquire) {
+        // Subscribed before the check, so that an outage that begins after the check is counted.
+        let outages = node.outages.subscribe();
+        if !node.is_reachable.load(Ordering::Acquire) {
             return Err(not_sent("it is not connected".into()));
         }
-        Ok((node, silences))
+        Ok((node, outages))
     }
 
     /// Returns a client for requests outside the streams. Each value of `windows` has its own
@@ -156,7 +158,7 @@ impl Transport {
     ) -> Result<PeerClient<Channel>, ForwardError> {
         let (to, not_sent) = (node.id, |e: String| ForwardError::NotSent(node.id, e));
         let reactor = self.inner.reactor_of(range);
-        let mut clients = self.inner.forwards.lock();
+        let mut clients = self.inner.forward_clients.lock();
         let address = node.address();
         let known = clients.get(&(to, reactor, windows)).filter(|(known, _)| *known == address);
         if let Some((_, client)) = known {
@@ -170,10 +172,16 @@ impl Transport {
     }
 
     /// Returns the stream that `request` can share with others, if there is one.
-    fn stream(&self, node: &Arc<PeerNode>, request: &wire::ForwardRequest) -> Option<Arc<Conn>> {
+    fn stream(
+        &self,
+        node: &Arc<PeerNode>,
+        request: &wire::ForwardRequest,
+    ) -> Option<Arc<PeerStream>> {
         let class = match request.work.as_ref()? {
-            Work::Command(command) if command.len() <= SHORT_BYTES_MAX => Class::Forward,
-            Work::Read(read) if is_short(read) && self.versions().current() >= READ_STREAMS => {
+            Work::Command(command) if command.len() <= SHARED_STREAM_BYTES_MAX => Class::Forward,
+            Work::Read(read)
+                if fits_shared_stream(read) && self.versions().current() >= READ_STREAMS =>
+            {
                 Class::Read
             }
             _ => return None,
@@ -183,7 +191,7 @@ impl Transport {
 }
 
 /// Returns when the peer stops responding.
-async fn silence(mut count: watch::Receiver<u64>) {
+async fn until_unresponsive(mut count: watch::Receiver<u64>) {
     if count.changed().await.is_err() {
         // The node is no longer part of the cluster, but its last responses may still arrive.
         std::future::pending().await
@@ -203,9 +211,9 @@ fn forward_error(to: NodeId, status: &tonic::Status) -> ForwardError {
 }
 
 /// Whether a read may share a stream. Those that hold scarce resources must not pause with it.
-fn is_short(read: &wire::ForwardRead) -> bool {
+fn fits_shared_stream(read: &wire::ForwardRead) -> bool {
     !matches!(read.query, Some(Query::Backup(_) | Query::SizeFrom(_) | Query::Authenticate(_)))
-        && read.encoded_len() <= SHORT_BYTES_MAX
+        && read.encoded_len() <= SHARED_STREAM_BYTES_MAX
 }
 
 /// Converts the result of a request on a shared stream.

@@ -4,9 +4,9 @@
 //! [`raft`] sends the messages of replicas over these connections, and [`forward`] the requests of
 //! clients. Each connection is driven by one *reactor*, a thread that also runs replicas.
 //!
-//! A *range* is a shard with its own Raft group. An *introduction* is the handshake with which a
-//! starting node proves to its peers that its disk was not wiped or rolled back. The *identity
-//! file* stores what it needs for that. A peer is *lost* when it stops responding.
+//! A *range* is a shard with its own Raft group. Nothing is sent to a peer before a handshake, in
+//! which a starting node proves that its disk was not wiped or rolled back. The *identity file*
+//! stores what it needs for that.
 
 mod cuts;
 mod forward;
@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use holdfast_cluster::versions::{AnnouncedVersions, Versions};
-use holdfast_cluster::{Reach, Slots};
+use holdfast_cluster::{Reachability, Slots};
 use holdfast_env::lock::Mutex;
 use holdfast_env::{Clock, Entropy};
 use holdfast_gateway::monitoring::{Histogram, LinkFigures};
@@ -39,16 +39,16 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::addresses::Addresses;
 use super::agreement::ClusterClock;
-use super::cadence::Cadence;
+use super::clock_offset::PeerClockOffset;
 use super::inbound::InboundHandler;
 use super::introduce::{self, PeerVerdict};
-use super::lanes::Lanes;
+use super::lanes::StreamPool;
 use super::link::{self, PeerNode};
 use super::outbox::OutboxOptions;
 use super::round_trips;
-use super::silence::{Connector, PING_INTERVAL, PING_TIMEOUT, SILENCE_MAX};
 use super::snapshot::SnapshotLimits;
-use super::walls::PeerWall;
+use super::ticker::AlignedTicker;
+use super::timeouts::{Connector, IDLE_TIMEOUT, PING_INTERVAL, PING_TIMEOUT};
 use crate::identity::Identity;
 
 /// HTTP/2 window of one stream, bytes: one large message and the frames behind it.
@@ -69,9 +69,9 @@ pub struct TransportOptions {
     pub heartbeat_batch: Duration,
     /// Interval of the pings that show whether a peer is reachable: the heartbeat interval.
     pub ping: Duration,
-    /// A node that has sent nothing for this long counts as lost: three heartbeats. The other
-    /// streams send an empty frame at this interval when they are idle.
-    pub silent_after: Duration,
+    /// A node that has sent nothing for this long counts as unreachable: three heartbeats. Streams
+    /// that carry no pings send an empty frame at this interval when they are idle.
+    pub unreachable_after: Duration,
     /// Largest difference assumed between the wall clocks of nodes.
     pub clock_offset_max: Duration,
     /// Limit of one attempt to connect, and of the wait for the first byte of a handshake.
@@ -103,25 +103,25 @@ pub struct TransportDeps {
     pub versions: Versions,
     /// Threads that read and write snapshots.
     pub pool: Pool,
-    /// A thread for the identity file alone: introductions must not queue behind other work.
+    /// A thread for the identity file alone: handshakes must not queue behind other work.
     pub identity_pool: Pool,
 }
 
 /// The outgoing side of the node. Clones are the same transport.
 #[derive(Clone)]
 pub struct Transport {
-    pub(super) inner: Arc<Inner>,
+    pub(super) inner: Arc<TransportState>,
 }
 
 /// The state that all clones of a [`Transport`] share.
-pub(super) struct Inner {
+pub(super) struct TransportState {
     pub(super) options: TransportOptions,
     pub(super) net: Arc<dyn Net>,
     pub(super) clock: Arc<dyn Clock>,
     /// The wall time on which the nodes agree.
     cluster_clock: Arc<ClusterClock>,
     /// The schedule of keep-alive pings.
-    pub(super) pings: Cadence,
+    pub(super) pings: AlignedTicker,
     pub(super) entropy: Arc<dyn Entropy>,
     pub(super) identity: Arc<Identity>,
     pub(super) description: Node,
@@ -142,31 +142,31 @@ pub(super) struct Inner {
     /// Whether the peers accept this node. Nothing is exchanged with any of them before this is
     /// [`PeerVerdict::Accepted`].
     pub(super) verdict: watch::Sender<PeerVerdict>,
-    /// Notified when a node is lost.
-    pub(super) lost: Notify,
+    /// Notified when a peer becomes unreachable.
+    pub(super) peer_unreachable: Notify,
     nodes: ArcSwap<BTreeMap<NodeId, Arc<PeerNode>>>,
     // Serializes changes of `nodes`; readers never take it.
-    changing: Mutex<()>,
+    nodes_update_lock: Mutex<()>,
     /// The clients for forwarded requests, each with its address.
-    forwards: Mutex<BTreeMap<ForwardKey, (String, PeerClient<Channel>)>>,
+    forward_clients: Mutex<BTreeMap<ForwardKey, (String, PeerClient<Channel>)>>,
     watches: watches::WatchConnections,
     /// The gRPC clients that fetch a node's report on its disk and ranges, each with its address.
     /// One is kept for reuse if its last request succeeded.
-    pub(super) reports: Mutex<BTreeMap<NodeId, (String, PeerClient<Channel>)>>,
+    pub(super) report_clients: Mutex<BTreeMap<NodeId, (String, PeerClient<Channel>)>>,
     /// Whether another node has opened a stream to this one.
     pub(super) is_reached: AtomicBool,
     /// The newest revision of a map that a node of this cluster has reported.
     pub(super) newest_map: AtomicU64,
     /// Time at which the transport was created, milliseconds of the monotonic clock.
     started_at_ms: u64,
-    /// Time of the last introduction or control frame of each node that has reached this one.
-    arrivals: Mutex<BTreeMap<NodeId, Arc<AtomicU64>>>,
+    /// Time of the last handshake or control frame of each node that has reached this one.
+    last_contacts: Mutex<BTreeMap<NodeId, Arc<AtomicU64>>>,
 }
 
 /// Node, reactor and HTTP/2 windows of a connection for forwarded requests.
 type ForwardKey = (NodeId, usize, [u32; 2]);
 
-impl Inner {
+impl TransportState {
     /// Returns the id of the cluster; zero before this node belongs to one.
     pub(super) fn cluster(&self) -> ClusterId {
         self.identity.membership().map(|(cluster, _)| cluster).unwrap_or_default()
@@ -178,11 +178,11 @@ impl Inner {
     }
 
     /// Returns the times at which both ends of a stream send a frame even if it is empty.
-    pub(super) fn ping(&self, lane: usize, class: Class) -> Cadence {
-        if link::is_lead(lane, class) {
+    pub(super) fn ping(&self, lane: usize, class: Class) -> AlignedTicker {
+        if link::is_primary(lane, class) {
             self.pings
         } else {
-            self.pings.every(self.options.silent_after)
+            self.pings.every(self.options.unreachable_after)
         }
     }
 
@@ -191,14 +191,14 @@ impl Inner {
         self.dial_with(address, WINDOWS)
     }
 
-    /// Like [`Inner::dial`], for a caller that has an alternative. The connect timeout also applies
-    /// to a node that accepts the connection and then sends nothing.
-    pub(super) fn dial_promptly(&self, address: &str) -> Result<PeerClient<Channel>, String> {
+    /// Like [`TransportState::dial`], for a caller that has an alternative. The connect timeout
+    /// also applies to a node that accepts the connection and then sends nothing.
+    pub(super) fn dial_fail_fast(&self, address: &str) -> Result<PeerClient<Channel>, String> {
         self.channel(address, WINDOWS, self.options.connect_timeout)
     }
 
     fn dial_with(&self, address: &str, windows: [u32; 2]) -> Result<PeerClient<Channel>, String> {
-        self.channel(address, windows, SILENCE_MAX.max(self.options.connect_timeout))
+        self.channel(address, windows, IDLE_TIMEOUT.max(self.options.connect_timeout))
     }
 
     fn channel(
@@ -230,39 +230,42 @@ impl Inner {
     /// Updates the agreed wall time from the clocks of the reachable nodes.
     pub(super) fn compare_clocks(&self) {
         let clock_of = |node: &Arc<PeerNode>| {
-            (node.id, node.wall.ahead_ms().filter(|_| node.is_present.load(Ordering::Acquire)))
+            (
+                node.id,
+                node.clock_offset.ahead_ms().filter(|_| node.is_reachable.load(Ordering::Acquire)),
+            )
         };
         self.cluster_clock.compare(|| self.nodes.load().values().map(clock_of).collect());
     }
 
     pub(super) fn is_connected(&self, node: NodeId) -> bool {
-        self.nodes.load().get(&node).is_some_and(|n| n.is_present.load(Ordering::Acquire))
+        self.nodes.load().get(&node).is_some_and(|n| n.is_reachable.load(Ordering::Acquire))
     }
 
     /// Whether this node is connected to `node`, or a connected peer reports that it is.
     pub(super) fn is_connected_to_any(&self, node: NodeId) -> bool {
         let reaches = |reach: &wire::Reach| !reach.unreachable_node_ids.contains(&node.0);
         let nodes = self.nodes.load();
-        let mut present = nodes.values().filter(|peer| peer.is_present.load(Ordering::Acquire));
+        let mut reachable = nodes.values().filter(|peer| peer.is_reachable.load(Ordering::Acquire));
         nodes.contains_key(&node)
-            && present
+            && reachable
                 .any(|peer| peer.id == node || peer.reach.lock().as_ref().is_some_and(reaches))
     }
 
-    pub(super) fn set_present(&self, node: &PeerNode, is_present: bool) {
-        if node.is_present.swap(is_present, Ordering::AcqRel) == is_present {
+    pub(super) fn set_reachable(&self, node: &PeerNode, is_reachable: bool) {
+        if node.is_reachable.swap(is_reachable, Ordering::AcqRel) == is_reachable {
             return;
         }
         node.changed_at_ms.store(self.now_ms(), Ordering::Relaxed);
         self.compare_clocks();
-        if !is_present {
-            self.lost.notify_one();
+        if !is_reachable {
+            self.peer_unreachable.notify_one();
             // The cached connection may be dead too, and the next report would wait for its
             // timeout.
-            self.reports.lock().remove(&node.id);
+            self.report_clients.lock().remove(&node.id);
         }
         let Some(inbound) = self.inbound.get() else { return };
-        if is_present {
+        if is_reachable {
             inbound.peer_back(node.id);
         } else {
             inbound.peer_lost(node.id);
@@ -272,16 +275,16 @@ impl Inner {
     /// Returns the nodes that this one cannot reach, and its delays, for the other nodes.
     pub(super) fn own_reach(&self) -> wire::Reach {
         let nodes = self.nodes.load();
-        let absent = nodes.values().filter(|node| !node.is_present.load(Ordering::Acquire));
+        let unreachable = nodes.values().filter(|node| !node.is_reachable.load(Ordering::Acquire));
         let delays = Some(wire::Delays::clone(&self.delays.load()));
-        wire::Reach { unreachable_node_ids: absent.map(|node| node.id.0).collect(), delays }
+        wire::Reach { unreachable_node_ids: unreachable.map(|node| node.id.0).collect(), delays }
     }
 
-    /// Records that something arrives from `node` now. Returns the cell for later arrival times.
-    pub(super) fn note_arrival(&self, node: NodeId) -> Arc<AtomicU64> {
-        let arrival = self.arrivals.lock().entry(node).or_default().clone();
-        arrival.store(self.now_ms(), Ordering::Relaxed);
-        arrival
+    /// Records that something arrives from `node` now. Returns the cell for later contact times.
+    pub(super) fn note_contact(&self, node: NodeId) -> Arc<AtomicU64> {
+        let last_contact = self.last_contacts.lock().entry(node).or_default().clone();
+        last_contact.store(self.now_ms(), Ordering::Relaxed);
+        last_contact
     }
 
     pub(super) fn now_ms(&self) -> u64 {
@@ -316,10 +319,10 @@ impl Transport {
             pool,
             identity_pool,
         } = deps;
-        let inner = Inner {
+        let inner = TransportState {
             started_at_ms: millis(clock.monotonic()),
-            arrivals: Mutex::default(),
-            pings: Cadence::new(options.ping),
+            last_contacts: Mutex::default(),
+            pings: AlignedTicker::new(options.ping),
             delays: ArcSwap::default(),
             cluster_clock: Arc::new(ClusterClock::new(clock.clone(), options.clock_offset_max)),
             options,
@@ -338,12 +341,12 @@ impl Transport {
             sizes: Mutex::default(),
             snapshot_limits,
             verdict: watch::Sender::default(),
-            lost: Notify::new(),
+            peer_unreachable: Notify::new(),
             nodes: ArcSwap::default(),
-            changing: Mutex::new(()),
-            forwards: Mutex::default(),
+            nodes_update_lock: Mutex::new(()),
+            forward_clients: Mutex::default(),
             watches: Mutex::default(),
-            reports: Mutex::default(),
+            report_clients: Mutex::default(),
             is_reached: AtomicBool::new(false),
             newest_map: AtomicU64::default(),
         };
@@ -387,7 +390,7 @@ impl Transport {
         let nodes = self.inner.nodes.load();
         let mut nodes: Vec<_> = nodes.values().collect();
         // The range of an unreachable node soon has another leader, whose report must win.
-        nodes.sort_by_key(|node| node.is_present.load(Ordering::Acquire));
+        nodes.sort_by_key(|node| node.is_reachable.load(Ordering::Acquire));
         let mut sizes = BTreeMap::new();
         for node in nodes {
             sizes.extend(node.sizes.lock().iter().map(|size| (RangeId(size.range_id), *size)));
@@ -397,15 +400,16 @@ impl Transport {
 
     /// Keeps streams open to `nodes`, except this node and lost ones, and closes all others.
     pub fn set_nodes(&self, nodes: &BTreeMap<NodeId, String>) {
-        let _changing = self.inner.changing.lock();
+        let _updating = self.inner.nodes_update_lock.lock();
         let own = self.inner.identity.membership().map(|(_, node)| node);
         let old = self.inner.nodes.load_full();
         let mut next = BTreeMap::new();
-        let is_peer = |id: NodeId| Some(id) != own && !self.inner.identity.fence().refuses(id);
+        let is_peer =
+            |id: NodeId| Some(id) != own && !self.inner.identity.fence().is_declared_lost(id);
         for (&id, address) in nodes.iter().filter(|(id, _)| is_peer(**id)) {
             let node = match old.get(&id) {
                 Some(node) => {
-                    node.addresses.lock().set_mapped(address);
+                    node.addresses.lock().set_from_map(address);
                     node.clone()
                 }
                 None => self.start(id, address),
@@ -416,7 +420,7 @@ impl Transport {
             tracing::info!(node = %id, "node is no longer part of the cluster");
             node.tasks.ask_to_stop();
         }
-        self.inner.reports.lock().retain(|id, _| next.contains_key(id));
+        self.inner.report_clients.lock().retain(|id, _| next.contains_key(id));
         self.inner.watches.lock().retain(|(id, _), _| next.contains_key(id));
         self.inner.nodes.store(Arc::new(next));
         self.inner.compare_clocks();
@@ -427,10 +431,10 @@ impl Transport {
         let node = Arc::new(PeerNode {
             id,
             addresses: Mutex::new(Addresses::new(address, self.inner.identity.address_of(id))),
-            lead: ArcSwapOption::empty(),
-            lanes: Lanes::new(reactors.len()),
+            primary: ArcSwapOption::empty(),
+            stream_pool: StreamPool::new(reactors.len()),
             boot_id: AtomicU64::default(),
-            is_present: AtomicBool::new(false),
+            is_reachable: AtomicBool::new(false),
             changed_at_ms: AtomicU64::new(self.inner.now_ms()),
             lacks_inodes: AtomicBool::default(),
             refuses_imports: AtomicBool::default(),
@@ -441,13 +445,13 @@ impl Transport {
             ports: Mutex::default(),
             sizes: Mutex::default(),
             map_revision: AtomicU64::default(),
-            silences: watch::Sender::new(0),
+            outages: watch::Sender::new(0),
             reset: Notify::new(),
-            wall: PeerWall::default(),
+            clock_offset: PeerClockOffset::default(),
             round_trips: Histogram::new(&link::ROUND_TRIP_BOUNDS),
             recent_round_trips: Mutex::default(),
             failures: AtomicU64::default(),
-            introduced: Notify::new(),
+            address_reported: Notify::new(),
             tasks: self.inner.tasks.child(),
         });
         node.tasks
@@ -473,14 +477,14 @@ impl Transport {
     /// Returns the nodes that are reachable now.
     pub fn connected(&self) -> Vec<NodeId> {
         let nodes = self.inner.nodes.load();
-        let present = nodes.values().filter(|n| n.is_present.load(Ordering::Acquire));
-        present.map(|n| n.id).collect()
+        let reachable = nodes.values().filter(|n| n.is_reachable.load(Ordering::Acquire));
+        reachable.map(|n| n.id).collect()
     }
 
     /// Returns the state of the connection to each other node.
     pub fn links(&self) -> BTreeMap<NodeId, LinkFigures> {
         let figures = |node: &PeerNode| LinkFigures {
-            is_active: node.is_present.load(Ordering::Acquire),
+            is_active: node.is_reachable.load(Ordering::Acquire),
             failures: node.failures.load(Ordering::Relaxed),
             round_trips: node.round_trips.load(),
         };
@@ -494,12 +498,12 @@ impl Transport {
 
     /// Whether `node` has been unreachable for longer than a brief disturbance lasts.
     pub fn is_away(&self, node: NodeId) -> bool {
-        self.silence(node).is_some_and(|time| time >= AWAY_AFTER)
+        self.unreachable_for(node).is_some_and(|time| time >= AWAY_AFTER)
     }
 
     /// Returns how long `node` has been unreachable, at most since it was added; `None` if it is
     /// reachable or unknown.
-    pub fn silence(&self, node: NodeId) -> Option<Duration> {
+    pub fn unreachable_for(&self, node: NodeId) -> Option<Duration> {
         self.since_change(node, false)
     }
 
@@ -510,10 +514,10 @@ impl Transport {
             return Duration::ZERO;
         }
         let inner = &self.inner;
-        let arrived = inner.arrivals.lock().get(&node).map(|at| at.load(Ordering::Relaxed));
+        let arrived = inner.last_contacts.lock().get(&node).map(|at| at.load(Ordering::Relaxed));
         let since_ms = arrived.unwrap_or(inner.started_at_ms);
         let unreached = Duration::from_millis(inner.now_ms().saturating_sub(since_ms));
-        self.silence(node).map_or(unreached, |silence| silence.min(unreached))
+        self.unreachable_for(node).map_or(unreached, |time| time.min(unreached))
     }
 
     /// Returns how long `node` has been reachable without a break; `None` if it is unreachable.
@@ -521,10 +525,11 @@ impl Transport {
         self.since_change(node, true)
     }
 
-    /// Returns the time since `node` became reachable or unreachable, if `is_present` is its state.
-    fn since_change(&self, node: NodeId, is_present: bool) -> Option<Duration> {
+    /// Returns the time since `node` became reachable or unreachable, if `is_reachable` is its
+    /// state.
+    fn since_change(&self, node: NodeId, is_reachable: bool) -> Option<Duration> {
         let nodes = self.inner.nodes.load();
-        let matches = |n: &&Arc<PeerNode>| n.is_present.load(Ordering::Acquire) == is_present;
+        let matches = |n: &&Arc<PeerNode>| n.is_reachable.load(Ordering::Acquire) == is_reachable;
         let node = nodes.get(&node).filter(matches)?;
         let changed_at_ms = node.changed_at_ms.load(Ordering::Relaxed);
         Some(Duration::from_millis(self.inner.now_ms().saturating_sub(changed_at_ms)))
@@ -534,13 +539,17 @@ impl Transport {
     pub fn free_slots(&self) -> Slots {
         let snapshot_limits = &self.inner.snapshot_limits;
         let free = |slots: &Semaphore| u32::try_from(slots.available_permits()).unwrap_or(u32::MAX);
-        Slots { incoming: free(&snapshot_limits.receiving), outgoing: free(&snapshot_limits.slots) }
+        Slots {
+            incoming: free(&snapshot_limits.receive_permits),
+            outgoing: free(&snapshot_limits.send_permits),
+        }
     }
 
     /// Whether `node` responds, and has reported too little disk space for an import.
     pub fn refuses_imports(&self, node: NodeId) -> bool {
         self.inner.nodes.load().get(&node).is_some_and(|node| {
-            node.is_present.load(Ordering::Relaxed) && node.refuses_imports.load(Ordering::Relaxed)
+            node.is_reachable.load(Ordering::Relaxed)
+                && node.refuses_imports.load(Ordering::Relaxed)
         })
     }
 
@@ -552,8 +561,8 @@ impl Transport {
 
     /// Returns the level of free disk space of `node`, as last reported; enough if it has reported
     /// none.
-    pub fn room(&self, node: NodeId) -> wire::Room {
-        self.inner.nodes.load().get(&node).map(|n| n.room()).unwrap_or_default()
+    pub fn space_level(&self, node: NodeId) -> wire::Room {
+        self.inner.nodes.load().get(&node).map(|n| n.space_level()).unwrap_or_default()
     }
 
     /// Whether the disk of `node` hangs, as last reported. Nodes of an earlier release do not
@@ -570,10 +579,10 @@ impl Transport {
     }
 
     /// Returns the nodes that this one cannot reach, and what the others report about themselves.
-    pub fn reach(&self) -> Reach {
-        let mut reach = Reach::default();
+    pub fn reach(&self) -> Reachability {
+        let mut reach = Reachability::default();
         for (id, node) in self.inner.nodes.load().iter() {
-            if !node.is_present.load(Ordering::Acquire) {
+            if !node.is_reachable.load(Ordering::Acquire) {
                 reach.unreachable.insert(*id);
                 continue;
             }
@@ -621,11 +630,11 @@ impl Transport {
     /// # Errors
     /// It does not respond, speaks another protocol, or belongs to a clone of the cluster.
     pub async fn probe(&self, address: &str) -> Result<wire::HandshakeResponse, String> {
-        let mut client = self.inner.dial_promptly(address)?;
-        let response = self.inner.identify(&mut client, address).await?;
+        let mut client = self.inner.dial_fail_fast(address)?;
+        let response = self.inner.probe_identity(&mut client, address).await?;
         // The map and the version of a clone must not be adopted.
         self.inner.check_responder(&response)?;
-        if let Some(problem) = self.inner.lost_responder(&response) {
+        if let Some(problem) = self.inner.declared_lost_reason(&response) {
             return Err(format!("{address}: {problem}"));
         }
         match self.inner.versions.mismatch(AnnouncedVersions::from(&response)) {
@@ -665,10 +674,10 @@ impl Transport {
     }
 
     /// Returns the map revision that each reachable node last reported, with the node's address.
-    pub fn maps(&self) -> Vec<(u64, String)> {
+    pub fn map_revisions(&self) -> Vec<(u64, String)> {
         let nodes = self.inner.nodes.load();
-        let present = nodes.values().filter(|node| node.is_present.load(Ordering::Acquire));
-        present.map(|node| (node.map_revision.load(Ordering::Relaxed), node.address())).collect()
+        let reachable = nodes.values().filter(|node| node.is_reachable.load(Ordering::Acquire));
+        reachable.map(|node| (node.map_revision.load(Ordering::Relaxed), node.address())).collect()
     }
 
     /// Returns the newest revision of a map that another node has reported since the start; 0 if

@@ -16,8 +16,8 @@ use holdfast_wire::peer::v1 as wire;
 use holdfast_wire::peer::v1::hello::Class;
 use holdfast_wire::peer::v1::message::Body;
 
-use super::{Inner, Transport};
-use crate::peers::conn::{Conn, Urgency};
+use super::{Transport, TransportState};
+use crate::peers::conn::{PeerStream, Urgency};
 use crate::peers::link::PeerNode;
 use crate::peers::{lanes, snapshot};
 
@@ -36,7 +36,7 @@ impl Peers for Transport {
         urgent: bool,
     ) -> BoxFuture<'static, Result<wire::AppendResponse, PeerError>> {
         // A `Batched` heartbeat may wait to share a frame with others.
-        let urgency = if urgent { Urgency::Now } else { Urgency::Batched };
+        let urgency = if urgent { Urgency::Immediate } else { Urgency::Batched };
         self.inner.call(
             to,
             Body::Heartbeat(request.into()),
@@ -61,9 +61,8 @@ impl Peers for Transport {
         let to = ReplicaId(0);
         let to = PeerAddress { cluster: self.cluster(), range, from, to, node };
         let body = Body::SharedHeartbeat(request);
-        // The time without any message after which a node counts as unreachable.
-        let limit = self.inner.options.silent_after;
-        self.inner.call(&to, body, Urgency::Now, limit, |b| match b {
+        let limit = self.inner.options.unreachable_after;
+        self.inner.call(&to, body, Urgency::Immediate, limit, |b| match b {
             Body::SharedHeartbeatResponse(response) => Some(response),
             _ => None,
         })
@@ -77,7 +76,7 @@ impl Peers for Transport {
     ) -> BoxFuture<'static, Result<wire::VoteResponse, PeerError>> {
         // The stream for entries opens during the election, so that the winner need not wait.
         let _ = self.inner.conn(to, Class::Replication);
-        self.inner.call(to, Body::Vote(request), Urgency::Now, timeout, |b| match b {
+        self.inner.call(to, Body::Vote(request), Urgency::Immediate, timeout, |b| match b {
             Body::VoteResponse(response) => Some(*response),
             _ => None,
         })
@@ -89,7 +88,7 @@ impl Peers for Transport {
         request: wire::TransferLeader,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<wire::TransferResponse, PeerError>> {
-        self.inner.call(to, Body::Transfer(request), Urgency::Now, timeout, |b| match b {
+        self.inner.call(to, Body::Transfer(request), Urgency::Immediate, timeout, |b| match b {
             Body::TransferResponse(response) => Some(response),
             _ => None,
         })
@@ -101,7 +100,7 @@ impl Peers for Transport {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<wire::ReadIndexResponse, PeerError>> {
         let body = Body::ReadIndex(wire::ReadIndexRequest {});
-        self.inner.call(to, body, Urgency::Now, timeout, |b| match b {
+        self.inner.call(to, body, Urgency::Immediate, timeout, |b| match b {
             Body::ReadIndexResponse(response) => Some(*response),
             _ => None,
         })
@@ -113,7 +112,7 @@ impl Peers for Transport {
 
     /// Waits until this node may send one more snapshot.
     fn snapshot_turn(&self) -> BoxFuture<'static, SnapshotPermit> {
-        let slots = self.inner.snapshot_limits.slots.clone();
+        let slots = self.inner.snapshot_limits.send_permits.clone();
         Box::pin(async move {
             if slots.available_permits() == 0 {
                 // Only records, for simulations, that this rare state was reached.
@@ -142,17 +141,20 @@ impl Peers for Transport {
     }
 }
 
-impl Inner {
+impl TransportState {
     /// Returns the stream of `class` to the node of `to`, and opens it if necessary. Ranges are
     /// divided by ID into *lanes*, each with its own streams.
-    fn conn(self: &Arc<Self>, to: &PeerAddress, class: Class) -> Result<Arc<Conn>, PeerError> {
+    fn conn(
+        self: &Arc<Self>,
+        to: &PeerAddress,
+        class: Class,
+    ) -> Result<Arc<PeerStream>, PeerError> {
         lanes::conn(self, &self.peer(to)?, to.range, class)
     }
 
-    /// Returns the node of `to`, unless a disaster recovery is rebuilding the range. Its *fence*
-    /// then *holds* the range, that is, blocks its Raft messages.
+    /// Returns the node of `to`, unless a disaster recovery has isolated the range to rebuild it.
     fn peer(&self, to: &PeerAddress) -> Result<Arc<PeerNode>, PeerError> {
-        if self.identity.fence().holds(to.range) {
+        if self.identity.fence().isolates(to.range) {
             return Err(PeerError::Unreachable("the range is being recovered".into()));
         }
         self.node(to.node)

@@ -12,7 +12,7 @@ use holdfast_model::{NodeId, RangeId};
 use holdfast_wire::peer::v1::peer_client::PeerClient;
 use tonic::transport::Channel;
 
-use super::{Inner, STREAMS_MAX};
+use super::{STREAMS_MAX, TransportState};
 use crate::peers::link::PeerNode;
 
 /// The number of streams of the first connection to a node, and the window of each in bytes.
@@ -34,7 +34,7 @@ pub(super) struct WatchConnection {
 /// The connections by node and by reactor, the local thread that drives them.
 pub(super) type WatchConnections = Mutex<BTreeMap<(NodeId, usize), Vec<Arc<WatchConnection>>>>;
 
-impl Inner {
+impl TransportState {
     /// Returns a connection to `node` that has a free stream.
     pub(super) fn watch_connection(
         &self,

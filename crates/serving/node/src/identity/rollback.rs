@@ -5,13 +5,13 @@
 //! the runs of its process. A start has a boot counter, a random boot id, and the position at which
 //! the journal (the write-ahead log) ended when it began.
 //!
-//! An [`Introduction`] is a node's own report of its latest starts, and a [`KnownNode`] is a peer's
-//! record of one. Suppose that a peer knows start 5 of a node, during which the journal reached
-//! position 900. The node is refused if it reports:
+//! A [`ReportedIdentity`] is a node's own report of its latest starts, and a [`KnownNode`] is a
+//! peer's record of one. Suppose that a peer knows start 5 of a node, during which the journal
+//! reached position 900. The node is refused if it reports:
 //! * another *store id*, the random ID of its data directory (`Wiped`);
 //! * a boot counter of 4, or of 5 with another boot id (`RolledBack`);
-//! * a later start, but a history that skips that start 5 (`Forgot`);
-//! * a start 6 that began at position 700 (`Behind`).
+//! * a later start, but a history that skips that start 5 (`MissingStart`);
+//! * a start 6 that began at position 700 (`JournalBehind`).
 //!
 //! Corruption can truncate the journal too. The node then begins a new *line*: a sequence of starts
 //! whose journal positions can be compared with each other.
@@ -27,7 +27,7 @@
 use holdfast_model::NodeId;
 use holdfast_wire::system::v1::{KnownNode, Start};
 
-use super::{IdentityError, Introduction};
+use super::{IdentityError, ReportedIdentity};
 
 /// A start of a node, as the node itself reports it.
 #[derive(Clone, Copy, Debug)]
@@ -42,7 +42,7 @@ pub(super) struct ReportedStart<'a> {
     pub(super) peer_address: &'a str,
 }
 
-impl Introduction {
+impl ReportedIdentity {
     /// Checks this start against what is known of an earlier one, or of the same.
     pub(super) fn check(&self, known: &KnownNode) -> Result<(), IdentityError> {
         let reported = ReportedStart {
@@ -57,7 +57,7 @@ impl Introduction {
     }
 
     /// Returns the record of this start, given the node's previous record.
-    pub(super) fn remembered(&self, old: Option<&KnownNode>) -> KnownNode {
+    pub(super) fn to_known_node(&self, old: Option<&KnownNode>) -> KnownNode {
         let start = self.starts.last().filter(|s| s.boot_id == self.boot_id);
         let start = start.copied().unwrap_or_default();
         let same = old.filter(|old| start_of(old) == (self.boot_counter, self.boot_id));
@@ -83,7 +83,7 @@ impl ReportedStart<'_> {
             return Err(IdentityError::Wiped(node));
         }
         self.check_starts(known).map_err(|error| {
-            if is_elsewhere(known, self.peer_address) {
+            if has_other_address(known, self.peer_address) {
                 IdentityError::RanElsewhere { node, address: known.peer_address.clone() }
             } else {
                 error
@@ -94,8 +94,9 @@ impl ReportedStart<'_> {
     fn check_starts(&self, known: &KnownNode) -> Result<(), IdentityError> {
         let node = self.node;
         // Two different starts have the same counter if the disk was rolled back by one start.
-        let is_twin = self.boot_counter == known.boot_counter && self.boot_id != known.boot_id;
-        if self.boot_counter < known.boot_counter || is_twin {
+        let is_counter_reused =
+            self.boot_counter == known.boot_counter && self.boot_id != known.boot_id;
+        if self.boot_counter < known.boot_counter || is_counter_reused {
             let given = self.boot_counter;
             let known = known.boot_counter;
             return Err(IdentityError::RolledBack { node, given, known });
@@ -104,13 +105,13 @@ impl ReportedStart<'_> {
         let (earlier, later) = self.starts.split_at(later);
         let is_remembered = |s: &Start| (s.boot_counter, s.boot_id) == start_of(known);
         if earlier.last().is_some_and(|last| !is_remembered(last)) {
-            return Err(IdentityError::Forgot { node, start: known.boot_counter });
+            return Err(IdentityError::MissingStart { node, start: known.boot_counter });
         }
         match later.first() {
             Some(next) if next.line == known.line && next.journal_end < known.journal_end => {
                 let given = next.journal_end;
                 let known = known.journal_end;
-                Err(IdentityError::Behind { node, given, known })
+                Err(IdentityError::JournalBehind { node, given, known })
             }
             _ => Ok(()),
         }
@@ -118,7 +119,7 @@ impl ReportedStart<'_> {
 }
 
 /// Whether the `known` start had another peer address than `address`; false if either is unknown.
-pub(super) fn is_elsewhere(known: &KnownNode, address: &str) -> bool {
+pub(super) fn has_other_address(known: &KnownNode, address: &str) -> bool {
     let known = &known.peer_address;
     !known.is_empty() && !address.is_empty() && !known.eq_ignore_ascii_case(address)
 }
@@ -133,7 +134,7 @@ fn contradicts(later: &KnownNode, earlier: &KnownNode) -> bool {
 }
 
 /// Merges a peer's record of a third node into `known`, if it adds information.
-pub(super) fn hear(known: &mut Vec<KnownNode>, other: &KnownNode) {
+pub(super) fn merge_peer_record(known: &mut Vec<KnownNode>, other: &KnownNode) {
     let Some(old) = known.iter_mut().find(|k| k.node_id == other.node_id) else {
         known.push(other.clone());
         return;

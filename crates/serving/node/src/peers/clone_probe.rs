@@ -6,9 +6,8 @@
 //! is a clone. Probes are anonymous, so the responder stores nothing and concludes nothing from
 //! them, whichever version it runs.
 //!
-//! A *start* is one run of a node's process, and an `Introduction` is the identity that the node
-//! reports for it. Peers also pass on the starts of other nodes. An `UnverifiedStart` is a reported
-//! start that still needs the probe. `Inner` is the shared state of the `Transport` between nodes.
+//! A *start* is one run of a node's process. In a handshake, a peer reports its own start and those
+//! that it knows of other nodes. Each one that could be a clone's is an [`UnverifiedStart`].
 
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use holdfast_model::{NodeId, StoreId};
@@ -17,23 +16,23 @@ use holdfast_wire::peer::v1::{HandshakeRequest, HandshakeResponse};
 use tonic::transport::Channel;
 
 use super::introduce::introduction;
-use super::silence;
-use super::transport::{Inner, Transport};
-use crate::identity::{IdentityError, Introduction, UnverifiedStart};
+use super::timeouts;
+use super::transport::{Transport, TransportState};
+use crate::identity::{IdentityError, ReportedIdentity, UnverifiedStart};
 
 /// Maximum number of addresses that are probed concurrently.
 const PROBES_MAX: usize = 64;
 
 impl Transport {
     /// Returns the node of this cluster, or of a copy of it, that responds at `address`.
-    pub(crate) async fn node_at(&self, address: &str) -> Option<Introduction> {
+    pub(crate) async fn node_at(&self, address: &str) -> Option<ReportedIdentity> {
         self.inner.node_at(address).await
     }
 }
 
-impl Inner {
+impl TransportState {
     /// Asks the node at `address`, to which `client` connects, for its identity.
-    pub(super) async fn identify(
+    pub(super) async fn probe_identity(
         &self,
         client: &mut PeerClient<Channel>,
         address: &str,
@@ -41,20 +40,20 @@ impl Inner {
         let own = introduction(self, NodeId(0));
         // Without a cluster ID and a node ID, the handshake is anonymous.
         let request = HandshakeRequest { cluster_id: bytes::Bytes::new(), from_node: 0, ..own };
-        let probe =
-            async { client.handshake(request).await.map_err(|status| silence::problem(&status)) };
-        // `step` applies the time limit for one response of a peer.
-        let response = silence::step(probe).await;
+        let probe = async {
+            client.handshake(request).await.map_err(|status| timeouts::error_message(&status))
+        };
+        let response = timeouts::limit_response(probe).await;
         Ok(response.map_err(|problem| format!("{address}: {problem}"))?.into_inner())
     }
 
     /// Returns the sender of `response`, if it has the cluster id of this node.
-    pub(super) fn responder(&self, response: &HandshakeResponse) -> Option<Introduction> {
+    pub(super) fn responder(&self, response: &HandshakeResponse) -> Option<ReportedIdentity> {
         let (cluster, _) = self.identity.membership()?;
         // The random ID of its data directory.
         let store = StoreId::from_bytes(&response.store_id)?;
         let described = response.node.as_ref();
-        (response.cluster_id == cluster.to_bytes().as_slice()).then(|| Introduction {
+        (response.cluster_id == cluster.to_bytes().as_slice()).then(|| ReportedIdentity {
             node: NodeId(response.node_id),
             store,
             // The sequence number and the random ID of its current start.
@@ -68,10 +67,9 @@ impl Inner {
     /// Checks that `response` is not from another copy of the cluster.
     pub(super) fn check_responder(&self, response: &HandshakeResponse) -> Result<(), String> {
         let Some(responder) = self.responder(response) else { return Ok(()) };
-        // `check_witness` compares what the responder remembers of this node with this node's own
-        // history. `Diverged` means that the responder belongs to a copy of the cluster.
-        // `check_responder` checks that it is not a second process of a known node.
-        match self.identity.check_witness(&responder, &response.known) {
+        // Two checks: what the responder remembers of this node must not come from a copy of the
+        // cluster (`Diverged`), and the responder must not be a second process of a known node.
+        match self.identity.check_trusted(&responder, &response.known) {
             Err(error @ IdentityError::Diverged { .. }) => Err(error.to_string()),
             _ => self.identity.check_responder(&responder).map_err(|error| error.to_string()),
         }
@@ -98,8 +96,8 @@ impl Inner {
         checks.buffer_unordered(PROBES_MAX).try_collect().await
     }
 
-    async fn node_at(&self, address: &str) -> Option<Introduction> {
-        let mut client = self.dial_promptly(address).ok()?;
-        self.responder(&self.identify(&mut client, address).await.ok()?)
+    async fn node_at(&self, address: &str) -> Option<ReportedIdentity> {
+        let mut client = self.dial_fail_fast(address).ok()?;
+        self.responder(&self.probe_identity(&mut client, address).await.ok()?)
     }
 }

@@ -7,13 +7,13 @@ use holdfast_runtime::{BoxFuture, Deadline, sleep};
 
 /// Ticks at a fixed period. Copies tick at the same moments.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Cadence {
+pub(super) struct AlignedTicker {
     period: Duration,
     /// A tick in the distant future, from which the others are counted.
     anchor: Deadline,
 }
 
-impl Cadence {
+impl AlignedTicker {
     pub(super) fn new(period: Duration) -> Self {
         Self { period, anchor: Deadline::after(Duration::MAX) }
     }

@@ -11,7 +11,7 @@ use holdfast_model::millis;
 
 /// The offset of a peer's wall clock from this node's monotonic clock, measured by one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Reading {
+pub(super) struct ClockReading {
     /// The offset, assuming that the peer read its clock halfway through the round trip.
     pub(super) ahead_ms: i64,
     /// The largest error in either direction: half of the round-trip time.
@@ -19,7 +19,7 @@ pub(super) struct Reading {
     pub(super) round_trip: Duration,
 }
 
-impl Reading {
+impl ClockReading {
     /// Creates the reading of a request that lasted from `before` to `after` by this node's
     /// monotonic clock and returned `wall_ms`.
     pub(super) fn new(before: Duration, after: Duration, wall_ms: u64) -> Self {
@@ -40,10 +40,10 @@ impl Reading {
 
 /// The latest estimate of one node's wall clock.
 #[derive(Debug, Default)]
-pub(super) struct PeerWall(Mutex<Estimate>);
+pub(super) struct PeerClockOffset(Mutex<OffsetEstimate>);
 
 #[derive(Debug, Default)]
-struct Estimate {
+struct OffsetEstimate {
     /// Its offset from our monotonic clock. Measured this way, a jump of our own wall clock shows
     /// at once, not only at the next comparison.
     ahead_ms: Option<i64>,
@@ -51,7 +51,7 @@ struct Estimate {
     is_wrong: bool,
 }
 
-impl PeerWall {
+impl PeerClockOffset {
     /// Returns its offset from our monotonic clock; `None` if that is not known.
     pub(super) fn ahead_ms(&self) -> Option<i64> {
         self.0.lock().ahead_ms
@@ -59,7 +59,12 @@ impl PeerWall {
 
     /// Records a reading, while our own wall clock is `own_ms` ahead of our monotonic one and both
     /// may differ by `offset_max_ms`. Returns the difference if it has become certainly too large.
-    pub(super) fn note(&self, reading: Reading, own_ms: i64, offset_max_ms: u64) -> Option<i64> {
+    pub(super) fn note(
+        &self,
+        reading: ClockReading,
+        own_ms: i64,
+        offset_max_ms: u64,
+    ) -> Option<i64> {
         let mut estimate = self.0.lock();
         if reading.is_too_uncertain(offset_max_ms) {
             // It may still prove that the earlier estimate, itself uncertain, no longer holds.
@@ -90,16 +95,16 @@ mod tests {
 
     /// A reading at 10 s of a clock that is `offset_ms` ahead of ours; the call took `took_ms`, of
     /// which the question took `there_ms`.
-    fn reading(offset_ms: i64, took_ms: u64, there_ms: u64) -> Reading {
+    fn reading(offset_ms: i64, took_ms: u64, there_ms: u64) -> ClockReading {
         let before = Duration::from_secs(10);
         let told_at = i64::try_from(10_000 + there_ms).unwrap();
         let wall_ms = u64::try_from(told_at + OWN_MS + offset_ms).unwrap();
-        Reading::new(before, before + Duration::from_millis(took_ms), wall_ms)
+        ClockReading::new(before, before + Duration::from_millis(took_ms), wall_ms)
     }
 
     #[test]
     fn an_answer_that_was_held_back_neither_alarms_nor_replaces_what_was_known() {
-        let wall = PeerWall::default();
+        let wall = PeerClockOffset::default();
         let held = reading(0, 3_000, 1);
         assert_eq!(held.ahead_ms - OWN_MS, -1_499, "it looks as if the clock were wrong");
         assert_eq!(wall.note(held, OWN_MS, MOST_MS), None);
@@ -111,7 +116,7 @@ mod tests {
 
     #[test]
     fn a_vague_reading_that_what_was_known_cannot_explain_makes_it_unknown() {
-        let wall = PeerWall::default();
+        let wall = PeerClockOffset::default();
         assert_eq!(wall.note(reading(0, 2, 1), OWN_MS, MOST_MS), None);
         assert_eq!(wall.note(reading(60_000, 3_000, 1), OWN_MS, MOST_MS), None);
         assert_eq!(wall.ahead_ms(), None);
@@ -119,7 +124,7 @@ mod tests {
 
     #[test]
     fn a_wrong_clock_alarms_once_and_again_after_it_was_right() {
-        let wall = PeerWall::default();
+        let wall = PeerClockOffset::default();
         let note = |offset_ms| wall.note(reading(offset_ms, 2, 1), OWN_MS, MOST_MS);
         assert_eq!(note(700), Some(700));
         assert_eq!(note(700), None);
@@ -130,7 +135,7 @@ mod tests {
 
     #[test]
     fn a_clock_alarms_only_when_it_is_wrong_at_either_end_of_the_doubt() {
-        let wall = PeerWall::default();
+        let wall = PeerClockOffset::default();
         // A difference of 400 ms that looks like 600, and a real one of 600.
         let late = reading(400, 400, 400);
         assert_eq!(late.ahead_ms - OWN_MS, 600);

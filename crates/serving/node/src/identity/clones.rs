@@ -6,29 +6,28 @@
 //! rolled back to the peers of the other. A cloned cluster must not stop the real one that way.
 //!
 //! A *start* is one run of a node's process, with a sequence number (the *boot counter*), a random
-//! *boot id* and an address. In each handshake, a node sends its own start (an [`Introduction`])
-//! and the starts that it knows of others ([`KnownNode`]s, called `heard` here). `check` fails if a
-//! start contradicts a known one. `Record` is this node's stored copy of both kinds.
+//! *boot id* and an address. In each handshake, a node sends its own start (a [`ReportedIdentity`])
+//! and the starts that it knows of others ([`KnownNode`]s). `check` fails if a start contradicts a
+//! known one. `Record` is this node's stored copy of both kinds.
 //!
 //! Two examples, in which the cluster knows node 2 at address A:
 //! * Node 2 introduces itself from address B. If another process still responds as node 2 at A, the
 //!   one at B is a clone. Otherwise node 2 has moved.
-//! * Node 2 is in its start 5, and a peer reports a start 6 of it. That is an *objection*, and
-//!   normally stops node 2. But if start 6 ran at B, and node 2 does not know the peer at the
-//!   peer's address (it is a *stranger*), the peer has met a clone. Node 2 ignores that peer.
+//! * Node 2 is in its start 5, and a peer reports a start 6 of it. That is evidence of a rollback,
+//!   and normally stops node 2. But if start 6 ran at B, and node 2 does not know the peer at the
+//!   peer's address, the peer has talked to a clone. Node 2 ignores that peer.
 //!
-//! A node also ignores the objection of a peer that looks rolled back itself. A peer whose
-//! objections count is a *witness*.
+//! A node also ignores the evidence of a peer that looks rolled back itself.
 //!
 //! Invariants:
-//! * Nothing here admits a peer. If a node distrusts a witness, it exchanges nothing with it.
+//! * Nothing here admits a peer. If a node distrusts a peer, it exchanges nothing with it.
 //! * Nothing here changes the stored identity record.
 
 use holdfast_model::NodeId;
 use holdfast_wire::system::v1::{Identity as Record, KnownNode};
 
-use super::past::{ReportedStart, is_elsewhere};
-use super::{HEARD_MAX, Identity, IdentityError, Introduction};
+use super::rollback::{ReportedStart, has_other_address};
+use super::{Identity, IdentityError, PEER_RECORDS_MAX, ReportedIdentity};
 
 /// A start that a peer reports. It is the start of a clone if the original is still running.
 #[derive(Clone, Debug)]
@@ -42,7 +41,7 @@ pub(crate) struct UnverifiedStart {
 
 impl UnverifiedStart {
     /// Checks the start against the process that responds at the node's known address.
-    pub(crate) fn check(&self, responder: &Introduction) -> Result<(), IdentityError> {
+    pub(crate) fn check(&self, responder: &ReportedIdentity) -> Result<(), IdentityError> {
         let is_refuted = responder.node.0 == self.start.node_id
             && match self.is_of_peer() {
                 true => responder.boot_id != self.start.boot_id,
@@ -64,32 +63,32 @@ impl UnverifiedStart {
 
 impl Identity {
     /// Records that the cluster knows this node at `address`, which it advertises. Until then, this
-    /// node may itself be the clone, so it trusts witnesses at any address.
+    /// node may itself be the clone, so it trusts the reports of peers at any address.
     pub(crate) fn confirm_address(&self, address: &str) {
         self.confirmed_address.get_or_init(|| address.to_owned());
     }
 
-    /// Checks whether `peer` can be trusted as a witness. `heard` are its records of other nodes.
+    /// Checks whether the reports of `peer` can be trusted. `peer_records` are its records of other
+    /// nodes.
     ///
     /// # Errors
     /// [`IdentityError`]: ignore the peer, including its refusal.
-    pub(crate) fn check_witness(
+    pub(crate) fn check_trusted(
         &self,
-        peer: &Introduction,
-        heard: &[KnownNode],
+        peer: &ReportedIdentity,
+        peer_records: &[KnownNode],
     ) -> Result<(), IdentityError> {
-        self.objection(&self.record.lock(), peer, heard).map(drop)
+        self.rollback_evidence(&self.record.lock(), peer, peer_records).map(drop)
     }
 
-    /// Returns why this node must stop according to `peer`, or an error if `peer` is no witness.
-    pub(super) fn objection(
+    /// Returns why this node must stop according to `peer`, or an error if `peer` is not trusted.
+    pub(super) fn rollback_evidence(
         &self,
         record: &Record,
-        peer: &Introduction,
-        heard: &[KnownNode],
+        peer: &ReportedIdentity,
+        peer_records: &[KnownNode],
     ) -> Result<Option<IdentityError>, IdentityError> {
-        // The stored records of other nodes, updated with what was heard since they were written.
-        let known = self.remembered(record).into_iter().find(|k| k.node_id == peer.node.0);
+        let known = self.current_records(record).into_iter().find(|k| k.node_id == peer.node.0);
         let checked = known.as_ref().map_or(Ok(()), |known| peer.check(known));
         let confirmed_address = self.confirmed_address.get().map_or("", String::as_str);
         let latest = ReportedStart {
@@ -100,20 +99,21 @@ impl Identity {
             starts: &record.starts,
             peer_address: confirmed_address,
         };
-        let own = heard.iter().find(|k| k.node_id == record.node_id && k.node_id != 0);
-        let Some(objection) = own.and_then(|own| latest.check(own).err()) else {
+        let own = peer_records.iter().find(|k| k.node_id == record.node_id && k.node_id != 0);
+        let Some(rollback_evidence) = own.and_then(|own| latest.check(own).err()) else {
             return checked.map(|()| None);
         };
-        // The objection does not count if the peer looks rolled back itself, or if it is a stranger
-        // that knows a start which this node never made, at another address.
-        let is_stranger = known.is_none_or(|known| is_elsewhere(&known, &peer.peer_address));
+        // The evidence does not count if the peer looks rolled back itself, or if it is an unknown
+        // peer that knows a start which this node never made, at another address.
+        let is_unknown_peer =
+            known.is_none_or(|known| has_other_address(&known, &peer.peer_address));
         let is_own = |boot_id: u64| record.starts.iter().any(|start| start.boot_id == boot_id);
-        let has_met_copy =
-            own.is_some_and(|own| is_elsewhere(own, confirmed_address) && !is_own(own.boot_id));
-        if checked.is_err() || is_stranger && has_met_copy {
+        let has_seen_clone = own
+            .is_some_and(|own| has_other_address(own, confirmed_address) && !is_own(own.boot_id));
+        if checked.is_err() || is_unknown_peer && has_seen_clone {
             return Err(diverged(peer));
         }
-        Ok(Some(objection))
+        Ok(Some(rollback_evidence))
     }
 
     /// Returns the starts to verify before `peer` is accepted; none if its start is already known.
@@ -122,16 +122,17 @@ impl Identity {
     /// [`IdentityError::Copied`]: the stored record alone shows that one is the start of a clone.
     pub(crate) fn starts_to_verify(
         &self,
-        peer: &Introduction,
-        heard: &[KnownNode],
+        peer: &ReportedIdentity,
+        peer_records: &[KnownNode],
     ) -> Result<Vec<UnverifiedStart>, IdentityError> {
         let record = self.record.lock();
         let find = |node| record.known.iter().find(|known| known.node_id == node);
         let known = find(peer.node.0);
-        let is_stranger = known.is_none_or(|known| is_elsewhere(known, &peer.peer_address));
-        let is_met = known.is_some_and(|known| known.boot_id == peer.boot_id);
+        let is_unknown_peer =
+            known.is_none_or(|known| has_other_address(known, &peer.peer_address));
+        let is_on_record = known.is_some_and(|known| known.boot_id == peer.boot_id);
         // A contradiction must stop a rolled-back node at once.
-        if is_met || self.objection(&record, peer, heard) != Ok(None) {
+        if is_on_record || self.rollback_evidence(&record, peer, peer_records) != Ok(None) {
             return Ok(Vec::new());
         }
         let unverified = |start, known: &KnownNode| UnverifiedStart {
@@ -139,12 +140,11 @@ impl Identity {
             start,
             address: known.peer_address.clone(),
         };
-        // `peer.remembered` converts the peer's introduction into the record of its start.
         let mut starts_to_verify =
-            Vec::from_iter(known.map(|known| unverified(peer.remembered(None), known)));
-        for other in heard.iter().take(HEARD_MAX).filter(|_| is_stranger) {
+            Vec::from_iter(known.map(|known| unverified(peer.to_known_node(None), known)));
+        for other in peer_records.iter().take(PEER_RECORDS_MAX).filter(|_| is_unknown_peer) {
             let differs = |known: &&KnownNode| {
-                known.boot_id != other.boot_id && is_elsewhere(known, &other.peer_address)
+                known.boot_id != other.boot_id && has_other_address(known, &other.peer_address)
             };
             let Some(known) = find(other.node_id).filter(differs) else { continue };
             let unverified = unverified(other.clone(), known);
@@ -163,21 +163,24 @@ impl Identity {
     ///
     /// # Errors
     /// [`IdentityError::Diverged`]: send it nothing, and take nothing from it.
-    pub(crate) fn check_responder(&self, responder: &Introduction) -> Result<(), IdentityError> {
+    pub(crate) fn check_responder(
+        &self,
+        responder: &ReportedIdentity,
+    ) -> Result<(), IdentityError> {
         let is_duplicate = |known: &KnownNode| {
             known.node_id == responder.node.0
-                && is_elsewhere(known, &responder.peer_address)
+                && has_other_address(known, &responder.peer_address)
                 && responder.check(known).is_err()
         };
-        if self.is_duplicated_by(responder) || self.known().iter().any(is_duplicate) {
+        if self.is_duplicated_by(responder) || self.known_nodes().iter().any(is_duplicate) {
             return Err(diverged(responder));
         }
         Ok(())
     }
 
     /// Whether `responder` is another process with the store id of this one.
-    pub(crate) fn is_duplicated_by(&self, responder: &Introduction) -> bool {
-        responder.store == self.store() && responder.boot_id != self.boot_id
+    pub(crate) fn is_duplicated_by(&self, responder: &ReportedIdentity) -> bool {
+        responder.store == self.store_id() && responder.boot_id != self.boot_id
     }
 
     /// Returns the peer address of the latest known start of `node`.
@@ -188,7 +191,7 @@ impl Identity {
     }
 }
 
-fn diverged(peer: &Introduction) -> IdentityError {
+fn diverged(peer: &ReportedIdentity) -> IdentityError {
     IdentityError::Diverged { node: peer.node, address: peer.peer_address.clone() }
 }
 
@@ -203,8 +206,8 @@ mod tests {
     use super::*;
 
     /// A start of `node` at the site "a" of the originals, or at another one.
-    fn start(node: u64, boot_counter: u64, site: char) -> Introduction {
-        Introduction {
+    fn start(node: u64, boot_counter: u64, site: char) -> ReportedIdentity {
+        ReportedIdentity {
             node: NodeId(node),
             store: StoreId(node.into()),
             boot_counter,
@@ -221,18 +224,18 @@ mod tests {
         let identity = Identity::open(disk, &SimEntropy::new(1), "/n".into()).unwrap();
         identity.join(ClusterId(5), NodeId(1)).unwrap();
         for node in [2, 3] {
-            identity.meet(&start(node, 5, 'a'), &[]).unwrap();
+            identity.admit_peer(&start(node, 5, 'a'), &[]).unwrap();
         }
         identity
     }
 
     /// Whether the node stops when `witness` reports a later start of it at `site`.
-    fn is_stopped(identity: &Identity, witness: &Introduction, site: char) -> bool {
-        let later = Introduction { store: identity.store(), ..start(1, 9, site) };
-        let before = identity.known();
-        let error = identity.meet(witness, &[later.remembered(None)]).unwrap_err();
-        assert_eq!(identity.known(), before);
-        error.refuses() == Some(NodeId(1))
+    fn is_stopped(identity: &Identity, witness: &ReportedIdentity, site: char) -> bool {
+        let later = ReportedIdentity { store: identity.store_id(), ..start(1, 9, site) };
+        let before = identity.known_nodes();
+        let error = identity.admit_peer(witness, &[later.to_known_node(None)]).unwrap_err();
+        assert_eq!(identity.known_nodes(), before);
+        error.refused_node() == Some(NodeId(1))
     }
 
     #[test]
@@ -252,13 +255,16 @@ mod tests {
     fn a_peer_that_has_run_with_a_copy_of_a_third_node_is_refused() {
         let identity = original();
         identity.confirm_address("a:1");
-        let starts_to_verify = |third: Introduction| {
-            identity.starts_to_verify(&start(2, 6, 'b'), &[third.remembered(None)])
+        let starts_to_verify = |third: ReportedIdentity| {
+            identity.starts_to_verify(&start(2, 6, 'b'), &[third.to_known_node(None)])
         };
-        assert_eq!(starts_to_verify(start(3, 5, 'b')).unwrap_err().refuses(), Some(NodeId(2)));
+        assert_eq!(starts_to_verify(start(3, 5, 'b')).unwrap_err().refused_node(), Some(NodeId(2)));
         let unverified = starts_to_verify(start(3, 6, 'b')).unwrap().pop().unwrap();
         assert_eq!(unverified.address, "a:3");
-        assert_eq!(unverified.check(&start(3, 5, 'a')).unwrap_err().refuses(), Some(NodeId(2)));
+        assert_eq!(
+            unverified.check(&start(3, 5, 'a')).unwrap_err().refused_node(),
+            Some(NodeId(2))
+        );
         unverified.check(&start(3, 6, 'b')).expect("both addresses lead to one process");
         unverified.check(&start(4, 1, 'a')).expect("another node has taken the address");
     }

@@ -1,16 +1,16 @@
 //! Throttles Raft snapshot transfers, so that they do not slow down the writes of clients.
 //!
-//! Snapshots share the disk with the journal, the write-ahead log of all ranges (shards). [`Pace`]
-//! samples the latency of the journal's syncs. It first measures a *baseline* at the lowest rate.
-//! It then raises the rate step by step, and halves it whenever syncs take 1.5 times as long as the
-//! baseline.
+//! Snapshots share the disk with the journal, the write-ahead log of all ranges (shards).
+//! [`SnapshotThrottle`] samples the latency of the journal's syncs. It first measures a *baseline*
+//! at the lowest rate. It then raises the rate step by step, and halves it whenever syncs take 1.5
+//! times as long as the baseline.
 //!
 //! Example: with 64 MiB/s configured, syncs take 1 ms at 8 MiB/s. The rate grows by 4 MiB/s with
 //! each sample. At 32 MiB/s, syncs take 2 ms, so the rate drops to 16 MiB/s.
 //!
-//! Outgoing and incoming snapshots share one [`Pace`]. With two, each would measure its baseline
-//! while the other slows the disk, and both rates would keep rising. Backups follow it too, in
-//! proportion to their own configured rate.
+//! Outgoing and incoming snapshots share one [`SnapshotThrottle`]. With two, each would measure its
+//! baseline while the other slows the disk, and both rates would keep rising. Backups follow it
+//! too, in proportion to their own configured rate.
 //!
 //! The full configured rate applies in two cases:
 //! * The sender's journal is filling up. A snapshot prevents log truncation, and is aborted once
@@ -47,7 +47,7 @@ const SLOW_SYNC: Duration = Duration::from_millis(500);
 
 /// The cumulative sync statistics of a node's journal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SyncTotals {
+pub struct JournalSyncStats {
     /// Number of syncs.
     pub count: u64,
     /// Sum of their latencies, including the elapsed time of a sync in progress.
@@ -62,7 +62,7 @@ pub struct SyncTotals {
 
 /// The rate limiters of the snapshots in one direction, outgoing or incoming.
 #[derive(Debug, Default)]
-pub(super) struct Schedule {
+pub(super) struct RateLimiters {
     /// Limits all chunks to the configured rate.
     all: TokenBucket,
     /// Limits the chunks that are not urgent to the current, adapted rate.
@@ -71,15 +71,16 @@ pub(super) struct Schedule {
 
 /// The rate of snapshots, adapted to the syncs of the log.
 #[derive(Debug)]
-pub(super) struct Pace {
+pub(super) struct SnapshotThrottle {
     /// The configured rate.
     bytes_per_second: u64,
     /// The current rate.
     rate: u64,
-    /// Time of the last call of [`Pace::adapt`], even if it had too few syncs for a sample.
+    /// Time of the last call of [`SnapshotThrottle::adapt`], even if it had too few syncs for a
+    /// sample.
     polled_at: Duration,
     /// The end of the last sample, and the totals at that time.
-    last_sample: (Duration, SyncTotals),
+    last_sample: (Duration, JournalSyncStats),
     /// Mean latency of a sync while snapshots run at the lowest rate.
     baseline: Option<Duration>,
     /// Time at which the measurement of the baseline began.
@@ -88,7 +89,7 @@ pub(super) struct Pace {
     had_urgent_chunk: bool,
 }
 
-impl Pace {
+impl SnapshotThrottle {
     /// Begins with the configured rate.
     pub(super) fn new(bytes_per_second: u64) -> Self {
         let bytes_per_second = bytes_per_second.max(1);
@@ -96,28 +97,28 @@ impl Pace {
             bytes_per_second,
             rate: bytes_per_second,
             polled_at: Duration::ZERO,
-            last_sample: (Duration::ZERO, SyncTotals::default()),
+            last_sample: (Duration::ZERO, JournalSyncStats::default()),
             baseline: None,
             baseline_at: Duration::ZERO,
             had_urgent_chunk: false,
         }
     }
 
-    /// Charges `bytes` to `schedule` at `now`, and returns how long the caller must wait.
+    /// Charges `bytes` to `limiters` at `now`, and returns how long the caller must wait.
     /// `log_fills` says whether the sender's journal is filling up, which makes the chunk urgent.
-    pub(super) fn book(
+    pub(super) fn charge(
         &mut self,
-        schedule: &mut Schedule,
+        limiters: &mut RateLimiters,
         now: Duration,
         bytes: usize,
         log_fills: bool,
     ) -> Duration {
-        let wait = book(&mut schedule.all, now, bytes, self.bytes_per_second);
+        let wait = charge(&mut limiters.all, now, bytes, self.bytes_per_second);
         if log_fills {
             self.had_urgent_chunk = true;
             return wait;
         }
-        wait.max(book(&mut schedule.adapted, now, bytes, self.rate))
+        wait.max(charge(&mut limiters.adapted, now, bytes, self.rate))
     }
 
     /// Returns the current rate in percent of the configured one.
@@ -130,13 +131,13 @@ impl Pace {
         self.last_sample.1.is_filling
     }
 
-    /// Whether it is time to [`Pace::adapt`] the rate.
+    /// Whether it is time to [`SnapshotThrottle::adapt`] the rate.
     pub(super) fn is_due(&self, now: Duration) -> bool {
         now.saturating_sub(self.polled_at) >= SAMPLE_INTERVAL
     }
 
     /// Adapts the rate to the journal's syncs since the last sample.
-    pub(super) fn adapt(&mut self, now: Duration, syncs: SyncTotals) {
+    pub(super) fn adapt(&mut self, now: Duration, syncs: JournalSyncStats) {
         self.polled_at = now;
         let (at, before) = self.last_sample;
         let elapsed = now.saturating_sub(at);
@@ -179,7 +180,7 @@ impl Pace {
 
 /// Charges `bytes` to `bucket` at `rate` bytes per second. Returns the time until the earlier
 /// charges are paid off, since there is no burst.
-fn book(bucket: &mut TokenBucket, now: Duration, bytes: usize, rate: u64) -> Duration {
+fn charge(bucket: &mut TokenBucket, now: Duration, bytes: usize, rate: u64) -> Duration {
     let wait = bucket.debt(now);
     bucket.charge(now, TokenBucket::cost(bytes as u128, rate.into()));
     wait
@@ -194,131 +195,131 @@ mod tests {
 
     #[test]
     fn chunks_are_spread_over_time_at_the_configured_rate() {
-        let (mut pace, mut schedule) = (Pace::new(1_000), Schedule::default());
-        let mut book = |at, bytes| pace.book(&mut schedule, at, bytes, false);
-        assert_eq!(book(10 * SECOND, 500), Duration::ZERO);
-        assert_eq!(book(10 * SECOND, 1_000), SECOND / 2);
-        assert_eq!(book(11 * SECOND, 1), SECOND / 2);
-        assert_eq!(book(20 * SECOND, 1), Duration::ZERO);
+        let (mut throttle, mut limiters) = (SnapshotThrottle::new(1_000), RateLimiters::default());
+        let mut charge = |at, bytes| throttle.charge(&mut limiters, at, bytes, false);
+        assert_eq!(charge(10 * SECOND, 500), Duration::ZERO);
+        assert_eq!(charge(10 * SECOND, 1_000), SECOND / 2);
+        assert_eq!(charge(11 * SECOND, 1), SECOND / 2);
+        assert_eq!(charge(20 * SECOND, 1), Duration::ZERO);
     }
 
     /// A log whose syncs take `idle` without snapshots, and longer in proportion to their rate.
     struct Log {
         now: Duration,
-        totals: SyncTotals,
+        totals: JournalSyncStats,
         idle: Duration,
     }
 
     impl Log {
         /// Lets a look's time pass, with as many syncs as clients ask for; returns the rate.
-        fn pass(&mut self, pace: &mut Pace, syncs: u32, disturbed: bool) -> u64 {
+        fn pass(&mut self, throttle: &mut SnapshotThrottle, syncs: u32, disturbed: bool) -> u64 {
             self.now += SAMPLE_INTERVAL;
             self.totals.count += u64::from(syncs);
-            let share = u32::try_from(pace.rate * 100 / FULL).unwrap();
+            let share = u32::try_from(throttle.rate * 100 / FULL).unwrap();
             let factor = if disturbed { 100 + 4 * share } else { 100 };
             self.totals.took += self.idle * syncs * factor / 100;
-            assert!(pace.is_due(self.now));
-            pace.adapt(self.now, self.totals);
-            pace.rate
+            assert!(throttle.is_due(self.now));
+            throttle.adapt(self.now, self.totals);
+            throttle.rate
         }
     }
 
     fn log() -> Log {
-        Log { now: 100 * SECOND, totals: SyncTotals::default(), idle: SECOND / 1_000 }
+        Log { now: 100 * SECOND, totals: JournalSyncStats::default(), idle: SECOND / 1_000 }
     }
 
     #[test]
     fn snapshots_take_the_configured_rate_if_syncs_do_not_suffer_or_nobody_waits_for_them() {
-        let (mut pace, mut log) = (Pace::new(FULL), log());
-        let rates: Vec<u64> = (0..60).map(|_| log.pass(&mut pace, 100, false)).collect();
+        let (mut throttle, mut log) = (SnapshotThrottle::new(FULL), log());
+        let rates: Vec<u64> = (0..60).map(|_| log.pass(&mut throttle, 100, false)).collect();
         assert_eq!(rates.last(), Some(&FULL));
-        let (mut pace, mut log) = (Pace::new(FULL), self::log());
-        let rates: Vec<u64> = (0..60).map(|_| log.pass(&mut pace, 1, true)).collect();
+        let (mut throttle, mut log) = (SnapshotThrottle::new(FULL), self::log());
+        let rates: Vec<u64> = (0..60).map(|_| log.pass(&mut throttle, 1, true)).collect();
         assert!(rates.iter().all(|rate| *rate == FULL), "{rates:?}");
     }
 
     #[test]
     fn snapshots_slow_down_while_they_delay_the_log_but_never_stop() {
-        let (mut pace, mut log) = (Pace::new(FULL), log());
+        let (mut throttle, mut log) = (SnapshotThrottle::new(FULL), log());
         log.totals.count = 1_000_000;
-        let rates: Vec<u64> = (0..400).map(|_| log.pass(&mut pace, 100, true)).collect();
+        let rates: Vec<u64> = (0..400).map(|_| log.pass(&mut throttle, 100, true)).collect();
         let mean = rates.iter().sum::<u64>() / 400;
         assert!((FULL / SLOWDOWN_MAX..FULL / 3).contains(&mean), "{mean}: {rates:?}");
         assert!(rates.iter().all(|rate| *rate >= FULL / SLOWDOWN_MAX), "{rates:?}");
         // Once the clients have gone, nothing holds it back.
-        let rates: Vec<u64> = (0..8).map(|_| log.pass(&mut pace, 0, true)).collect();
+        let rates: Vec<u64> = (0..8).map(|_| log.pass(&mut throttle, 0, true)).collect();
         assert_eq!(rates.last(), Some(&FULL));
     }
 
     #[test]
     fn a_log_with_few_syncs_that_take_most_of_the_time_is_not_idle() {
-        let (mut pace, mut log) = (Pace::new(FULL), log());
+        let (mut throttle, mut log) = (SnapshotThrottle::new(FULL), log());
         log.idle = SECOND / 16;
-        let rates: Vec<u64> = (0..16).map(|_| log.pass(&mut pace, 2, true)).collect();
+        let rates: Vec<u64> = (0..16).map(|_| log.pass(&mut throttle, 2, true)).collect();
         assert!(rates.iter().skip(4).all(|rate| *rate < FULL / 2), "{rates:?}");
     }
 
     #[test]
     fn undisturbed_syncs_are_measured_beside_few_snapshots_only() {
-        let (mut pace, mut log) = (Pace::new(FULL), log());
+        let (mut throttle, mut log) = (SnapshotThrottle::new(FULL), log());
         log.totals.count = 1_000_000;
-        assert_eq!(log.pass(&mut pace, 100, true), FULL / SLOWDOWN_MAX);
+        assert_eq!(log.pass(&mut throttle, 100, true), FULL / SLOWDOWN_MAX);
         // The clients pause before anything is measured.
-        let rates: Vec<u64> = (0..4).map(|_| log.pass(&mut pace, 0, true)).collect();
+        let rates: Vec<u64> = (0..4).map(|_| log.pass(&mut throttle, 0, true)).collect();
         assert_eq!(rates.last(), Some(&FULL));
-        assert_eq!(log.pass(&mut pace, 100, true), FULL / SLOWDOWN_MAX);
+        assert_eq!(log.pass(&mut throttle, 100, true), FULL / SLOWDOWN_MAX);
     }
 
     #[test]
     fn a_snapshot_for_which_a_log_waits_gives_way_to_nothing_and_others_give_way_to_it() {
-        let (mut pace, mut log) = (Pace::new(FULL), log());
+        let (mut throttle, mut log) = (SnapshotThrottle::new(FULL), log());
         log.totals.count = 1_000_000;
-        assert_eq!(log.pass(&mut pace, 100, true), FULL / SLOWDOWN_MAX);
-        let (now, mut schedule) = (log.now, Schedule::default());
-        let mut book = |log_fills| pace.book(&mut schedule, now, 1 << 20, log_fills);
-        assert_eq!(book(false), Duration::ZERO);
-        assert_eq!(book(true), SECOND / 64, "a slower one delays it");
-        assert_eq!(book(false), SECOND / 8);
+        assert_eq!(log.pass(&mut throttle, 100, true), FULL / SLOWDOWN_MAX);
+        let (now, mut limiters) = (log.now, RateLimiters::default());
+        let mut charge = |log_fills| throttle.charge(&mut limiters, now, 1 << 20, log_fills);
+        assert_eq!(charge(false), Duration::ZERO);
+        assert_eq!(charge(true), SECOND / 64, "a slower one delays it");
+        assert_eq!(charge(false), SECOND / 8);
         for _ in 0..8 {
-            pace.book(&mut schedule, log.now, 1, true);
-            assert_eq!(log.pass(&mut pace, 100, true), FULL / SLOWDOWN_MAX);
+            throttle.charge(&mut limiters, log.now, 1, true);
+            assert_eq!(log.pass(&mut throttle, 100, true), FULL / SLOWDOWN_MAX);
         }
-        assert_eq!(pace.baseline, None, "it disturbs all syncs");
+        assert_eq!(throttle.baseline, None, "it disturbs all syncs");
     }
 
     #[test]
     fn clients_that_wait_for_a_sync_that_hangs_are_not_taken_for_quiet_ones() {
-        let (mut pace, mut log) = (Pace::new(FULL), log());
-        pace.adapt(log.now, log.totals);
+        let (mut throttle, mut log) = (SnapshotThrottle::new(FULL), log());
+        throttle.adapt(log.now, log.totals);
         log.totals.is_quiet = true;
         for _ in 0..16 {
             log.now += SECOND;
             log.totals.took += SECOND;
-            pace.adapt(log.now, log.totals);
-            assert_eq!(pace.rate, FULL / SLOWDOWN_MAX);
+            throttle.adapt(log.now, log.totals);
+            assert_eq!(throttle.rate, FULL / SLOWDOWN_MAX);
         }
     }
 
     #[test]
     fn the_syncs_of_moves_slow_nothing_down_while_clients_do_not_write() {
-        let (mut pace, mut log) = (Pace::new(FULL), log());
+        let (mut throttle, mut log) = (SnapshotThrottle::new(FULL), log());
         log.totals.is_quiet = true;
-        let rates: Vec<u64> = (0..16).map(|_| log.pass(&mut pace, 100, true)).collect();
+        let rates: Vec<u64> = (0..16).map(|_| log.pass(&mut throttle, 100, true)).collect();
         assert!(rates.iter().all(|rate| *rate == FULL), "{rates:?}");
         log.totals.is_quiet = false;
-        assert_eq!(log.pass(&mut pace, 100, true), FULL / SLOWDOWN_MAX);
+        assert_eq!(log.pass(&mut throttle, 100, true), FULL / SLOWDOWN_MAX);
     }
 
     #[test]
     fn rates_below_the_minimum_stay_as_configured() {
-        let (mut pace, mut log) = (Pace::new(1_000), log());
+        let (mut throttle, mut log) = (SnapshotThrottle::new(1_000), log());
         log.totals.count = 1_000_000;
         for _ in 0..20 {
             log.now += SAMPLE_INTERVAL;
             log.totals.count += 100;
             log.totals.took += SECOND * 100;
-            pace.adapt(log.now, log.totals);
-            assert_eq!(pace.rate, 1_000);
+            throttle.adapt(log.now, log.totals);
+            assert_eq!(throttle.rate, 1_000);
         }
     }
 }
