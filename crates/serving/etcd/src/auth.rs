@@ -39,7 +39,7 @@ use prost::Message;
 use tonic::{Extensions, Request, Response, Status, async_trait};
 
 use crate::ResponseBuilder;
-use crate::call::{Failure, RequestContext, Service, unexpected};
+use crate::call::{RequestContext, RequestError, Service, unexpected};
 
 /// Longest password, bytes: bcrypt ignores the rest.
 const PASSWORD_BYTES_MAX: usize = 72;
@@ -99,14 +99,14 @@ impl auth_server::Auth for Service {
                 // cluster. Such a user may have no access to the keyspace of this request, so the
                 // header does not identify it.
                 0 => ResponseBuilder::of(header.cluster, KeyspaceId(0)),
-                _ => self.builder(&context),
+                _ => self.response_builder(&context),
             };
             let header = Some(builder.header(&header));
             Ok(AuthenticateResponse { header, token })
         };
         let result = result.await;
         // Counts the request in the metrics, and converts its result for gRPC.
-        self.done(Operation::Cluster, None, started, result)
+        self.finish_request(Operation::Cluster, None, started, result)
     }
 
     async fn user_add(&self, request: Request<AuthUserAddRequest>) -> Reply<AuthUserAddResponse> {
@@ -270,24 +270,24 @@ impl Service {
         &self,
         request: &Request<Q>,
         change: Change,
-        convert: impl FnOnce(Option<ResponseHeader>, AuthResponse) -> Result<A, Failure> + Send,
+        build: impl FnOnce(Option<ResponseHeader>, AuthResponse) -> Result<A, RequestError> + Send,
     ) -> Reply<A> {
         let started = self.gateway.now();
         let context = self.context(request)?;
         self.check_size(request.get_ref())?;
         let result = self.write_auth(&context, change).await;
-        let result = result.and_then(|(header, outcome)| convert(Some(header), outcome));
-        self.done(Operation::Cluster, None, started, result)
+        let result = result.and_then(|(header, outcome)| build(Some(header), outcome));
+        self.finish_request(Operation::Cluster, None, started, result)
     }
 
     async fn write_auth(
         &self,
         context: &RequestContext,
         change: Change,
-    ) -> Result<(ResponseHeader, AuthResponse), Failure> {
+    ) -> Result<(ResponseHeader, AuthResponse), RequestError> {
         match self.write(context, EtcdAuth::from(change).into()).await? {
             (header, Outcome::EtcdAuth(outcome)) => {
-                Ok((self.builder(context).header(&header), outcome))
+                Ok((self.response_builder(context).header(&header), outcome))
             }
             (_, other) => Err(unexpected("user management", &other)),
         }
@@ -306,7 +306,7 @@ impl Service {
             let keyspace = &context.keyspace;
             self.gateway.require(call, keyspace, RequiredRole::Administrator).await?;
             if password.len() > PASSWORD_BYTES_MAX {
-                return Err(Failure::Recipe(PASSWORD_TOO_LONG));
+                return Err(RequestError::Recipe(PASSWORD_TOO_LONG));
             }
             Ok(self.gateway.hash_password(call, Password::new(password)).await?)
         };

@@ -126,7 +126,7 @@ impl Service {
         &self,
         context: &RequestContext,
         role: RequiredRole,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), RequestError> {
         Ok(self.gateway.require(&context.call, &context.keyspace, role).await?)
     }
 
@@ -204,38 +204,40 @@ impl Service {
 
     /// Returns the response builder of a keyspace. Call it after the keyspace has responded, when
     /// the cluster map contains it.
-    pub(crate) fn builder(&self, context: &RequestContext) -> ResponseBuilder {
+    pub(crate) fn response_builder(&self, context: &RequestContext) -> ResponseBuilder {
         let map = self.gateway.known_map();
         let id = map.keyspace(&context.keyspace).map_or(KeyspaceId(0), |keyspace| keyspace.id);
         ResponseBuilder::of(map.cluster, id)
     }
 
-    /// Like [`Service::done`], for a request to the lock or election service.
+    /// Like [`Service::finish_request`], for a request to the lock or election service.
     ///
     /// etcd executes those as a client of itself, and returns an error as that client sees it: its
     /// text, without a code. Errors that only say that this node is unavailable keep their code
     /// here, because callers then try another node.
-    pub(crate) fn recipe_done<T>(
+    pub(crate) fn finish_recipe_request<T>(
         &self,
         started: Duration,
-        result: Result<T, Failure>,
+        result: Result<T, RequestError>,
     ) -> Result<Response<T>, Status> {
-        self.done(Operation::Lock, None, started, result).map_err(|status| match status.code() {
-            Code::Unavailable => status,
-            _ => Status::unknown(status.message()),
+        self.finish_request(Operation::Lock, None, started, result).map_err(|status| {
+            match status.code() {
+                Code::Unavailable => status,
+                _ => Status::unknown(status.message()),
+            }
         })
     }
 
     /// Counts a finished request in the metrics, and converts its result for gRPC.
-    pub(crate) fn done<T>(
+    pub(crate) fn finish_request<T>(
         &self,
         operation: Operation,
         level: Option<ReadLevel>,
         started: Duration,
-        result: Result<T, Failure>,
+        result: Result<T, RequestError>,
     ) -> Result<Response<T>, Status> {
         let error = match &result {
-            Err(Failure::Api(error)) => Some(error),
+            Err(RequestError::Api(error)) => Some(error),
             _ => None,
         };
         self.gateway.finished(operation, level, error, started);
@@ -245,7 +247,7 @@ impl Service {
 
 /// The reason why a request failed.
 #[derive(Debug)]
-pub(crate) enum Failure {
+pub(crate) enum RequestError {
     /// It was rejected with an error of etcd's API.
     Etcd(EtcdError),
     /// The node could not serve it.
@@ -254,24 +256,24 @@ pub(crate) enum Failure {
     Recipe(&'static str),
 }
 
-impl From<EtcdError> for Failure {
+impl From<EtcdError> for RequestError {
     fn from(error: EtcdError) -> Self {
         Self::Etcd(error)
     }
 }
 
-impl From<ApiError> for Failure {
+impl From<ApiError> for RequestError {
     fn from(error: ApiError) -> Self {
         Self::Api(error)
     }
 }
 
-impl From<Failure> for Status {
-    fn from(failure: Failure) -> Self {
+impl From<RequestError> for Status {
+    fn from(failure: RequestError) -> Self {
         match failure {
-            Failure::Etcd(error) => error.into(),
-            Failure::Api(error) => error_of(&error),
-            Failure::Recipe(text) => Status::unknown(text),
+            RequestError::Etcd(error) => error.into(),
+            RequestError::Api(error) => error_of(&error),
+            RequestError::Recipe(text) => Status::unknown(text),
         }
     }
 }
@@ -316,8 +318,8 @@ where
 }
 
 /// Reports a result of the wrong kind for its request, which is a bug.
-pub(crate) fn unexpected(what: &str, result: &impl std::fmt::Debug) -> Failure {
-    Failure::Api(ApiError::unexpected(what, result))
+pub(crate) fn unexpected(what: &str, result: &impl std::fmt::Debug) -> RequestError {
+    RequestError::Api(ApiError::unexpected(what, result))
 }
 
 /// Returns the options of a read. A `serializable` read returns the state of the node that serves

@@ -9,7 +9,7 @@
 //!
 //! Each node has a *main* client port, and may have *dedicated* ports for single keyspaces. The
 //! `gateway` routes requests, and knows the nodes and their ports. `Service::context` reads a
-//! request's keyspace and caller, and `Service::done` counts its result in the metrics.
+//! request's keyspace and caller.
 
 use holdfast_gateway::api::{EtcdRead, Header, Operation, RequiredRole};
 use holdfast_model::{ClusterMap, NodeDescriptor, NodeId, ReplicaRole};
@@ -24,7 +24,7 @@ use holdfast_wire::peer::v1::KeyspacePort;
 use tonic::{Extensions, Request, Response, Status, async_trait};
 
 use crate::EtcdError;
-use crate::call::{Failure, RequestContext, Service};
+use crate::call::{RequestContext, RequestError, Service};
 
 /// The error for a client that wants to add a member.
 const ADD_INSTEAD: &str = "etcdserver: members cannot be added through the etcd API; start \
@@ -87,7 +87,7 @@ impl cluster_server::Cluster for Service {
             let members = self.for_connection(members, request.extensions());
             MemberListResponse { header, members }
         });
-        self.done(Operation::Cluster, None, started, result)
+        self.finish_request(Operation::Cluster, None, started, result)
     }
 
     async fn member_promote(
@@ -108,7 +108,7 @@ impl Service {
         &self,
         context: &RequestContext,
         linearizable: bool,
-    ) -> Result<MemberListResponse, Failure> {
+    ) -> Result<MemberListResponse, RequestError> {
         if linearizable {
             // An empty linearizable read, which fails without a quorum.
             let nothing = EtcdRead { keyspace: context.keyspace.clone(), ..EtcdRead::default() };
@@ -172,7 +172,7 @@ impl Service {
         let header = self.gateway.keyspace_status(&context.keyspace).header;
         let header = header.unwrap_or_else(|| self.gateway.plain_header());
         let header = Header { revision: Default::default(), ..header };
-        self.builder(context).header(&header)
+        self.response_builder(context).header(&header)
     }
 }
 

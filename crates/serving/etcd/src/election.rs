@@ -1,15 +1,15 @@
 //! etcd's service `Election`.
 //!
 //! Each candidate puts a key with its lease under the name of the election. The candidate with the
-//! oldest key is the leader, and can publish a value. [`Queue`] implements the waiting, which is
-//! the same as for locks.
+//! oldest key is the leader, and can publish a value. [`WaitQueue`] implements the waiting, which
+//! is the same as for locks.
 //!
 //! etcd calls locks and elections *recipes*, and the lease of a candidate its *session*. `contain`
 //! catches a panic, so that it fails only its request.
 //!
-//! `Service::context` reads a request's keyspace and caller. `recipe_done` counts the result in the
-//! metrics, and converts an error as etcd does. `Queue::if_there` runs its steps only if a key is
-//! still the one that was created at the given revision.
+//! `Service::context` reads a request's keyspace and caller. `finish_recipe_request` counts the
+//! result in the metrics, and converts an error as etcd does. `WaitQueue::run_if_present` runs its
+//! steps only if a key is still the one that was created at the given revision.
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -26,9 +26,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
 
-use crate::call::{Failure, RequestContext, Service};
+use crate::call::{RequestContext, RequestError, Service};
 use crate::key_value;
-use crate::recipe::{Queue, Watched, delete, put};
+use crate::recipe::{WaitQueue, Watched, delete, put};
 
 /// Maximum number of responses that are buffered for an observer.
 const LEADERS_WAITING_MAX: usize = 16;
@@ -48,7 +48,7 @@ impl election_server::Election for Service {
         let started = self.gateway.now();
         let context = self.context(&request)?;
         let result = self.wait_for_leadership(&context, request.into_inner()).await;
-        self.recipe_done(started, result)
+        self.finish_recipe_request(started, result)
     }
 
     async fn proclaim(
@@ -59,12 +59,12 @@ impl election_server::Election for Service {
         let context = self.context(&request)?;
         let ProclaimRequest { leader, value } = request.into_inner();
         let result = async {
-            let leader = leader.ok_or(Failure::Recipe(NO_LEADER_KEY))?;
+            let leader = leader.ok_or(RequestError::Recipe(NO_LEADER_KEY))?;
             let header = self.proclaim_as(&context, &leader, value).await?;
-            Ok(ProclaimResponse { header: Some(self.builder(&context).header(&header)) })
+            Ok(ProclaimResponse { header: Some(self.response_builder(&context).header(&header)) })
         };
         let result = result.await;
-        self.recipe_done(started, result)
+        self.finish_recipe_request(started, result)
     }
 
     async fn leader(
@@ -74,13 +74,13 @@ impl election_server::Election for Service {
         let started = self.gateway.now();
         let context = self.context(&request)?;
         let result = async {
-            let queue = Queue::of(self, &context, &request.get_ref().name);
+            let queue = WaitQueue::of(self, &context, &request.get_ref().name);
             let (header, first) = queue.first().await?;
-            let first = first.ok_or(Failure::Recipe(NO_LEADER))?;
+            let first = first.ok_or(RequestError::Recipe(NO_LEADER))?;
             Ok(leader_of(self, &context, &header, first))
         };
         let result = result.await;
-        self.recipe_done(started, result)
+        self.finish_recipe_request(started, result)
     }
 
     type ObserveStream = BoxStream<'static, Result<LeaderResponse, Status>>;
@@ -90,7 +90,7 @@ impl election_server::Election for Service {
         request: Request<LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
         let context = self.context(&request)?;
-        let queue = Queue::of(self, &context, &request.get_ref().name);
+        let queue = WaitQueue::of(self, &context, &request.get_ref().name);
         let (leaders, receiver) = mpsc::channel(LEADERS_WAITING_MAX);
         let on_panic = leaders.clone();
         let observer = Observer { service: self.clone(), context: context.clone(), queue, leaders };
@@ -112,14 +112,14 @@ impl election_server::Election for Service {
         let started = self.gateway.now();
         let context = self.context(&request)?;
         let result = async {
-            let leader = request.into_inner().leader.ok_or(Failure::Recipe(NO_LEADER_KEY))?;
-            let queue = Queue::of(self, &context, &leader.name);
+            let leader = request.into_inner().leader.ok_or(RequestError::Recipe(NO_LEADER_KEY))?;
+            let queue = WaitQueue::of(self, &context, &leader.name);
             let steps = vec![delete(&leader.key)];
-            let (header, _) = queue.if_there(&leader.key, leader.rev, steps).await?;
-            Ok(ResignResponse { header: Some(self.builder(&context).header(&header)) })
+            let (header, _) = queue.run_if_present(&leader.key, leader.rev, steps).await?;
+            Ok(ResignResponse { header: Some(self.response_builder(&context).header(&header)) })
         };
         let result = result.await;
-        self.recipe_done(started, result)
+        self.finish_recipe_request(started, result)
     }
 }
 
@@ -129,9 +129,9 @@ impl Service {
         &self,
         context: &RequestContext,
         request: CampaignRequest,
-    ) -> Result<CampaignResponse, Failure> {
+    ) -> Result<CampaignResponse, RequestError> {
         let CampaignRequest { name, lease, value } = request;
-        let queue = Queue::of(self, context, &name);
+        let queue = WaitQueue::of(self, context, &name);
         let lease = queue.session(lease).await?;
         let own = queue.join(lease, value.clone()).await?;
         // Removes the key from the queue if this future is dropped before `keep`.
@@ -143,7 +143,7 @@ impl Service {
         }
         queue.wait_for_earlier(own.revision).await?;
         guard.keep();
-        let header = Some(self.builder(context).header(&own.header));
+        let header = Some(self.response_builder(context).header(&own.header));
         Ok(CampaignResponse { header, leader: Some(leader) })
     }
 
@@ -153,11 +153,11 @@ impl Service {
         context: &RequestContext,
         leader: &LeaderKey,
         value: Bytes,
-    ) -> Result<Header, Failure> {
-        let queue = Queue::of(self, context, &leader.name);
+    ) -> Result<Header, RequestError> {
+        let queue = WaitQueue::of(self, context, &leader.name);
         let steps = vec![put(&leader.key, value, leader.lease)];
-        let (header, is_leader) = queue.if_there(&leader.key, leader.rev, steps).await?;
-        if is_leader { Ok(header) } else { Err(Failure::Recipe(NOT_LEADER)) }
+        let (header, is_leader) = queue.run_if_present(&leader.key, leader.rev, steps).await?;
+        if is_leader { Ok(header) } else { Err(RequestError::Recipe(NOT_LEADER)) }
     }
 }
 
@@ -167,7 +167,7 @@ fn leader_of(
     header: &Header,
     entry: holdfast_kv::Entry,
 ) -> LeaderResponse {
-    let header = Some(service.builder(context).header(header));
+    let header = Some(service.response_builder(context).header(header));
     LeaderResponse { header, kv: Some(key_value(entry)) }
 }
 
@@ -175,7 +175,7 @@ fn leader_of(
 struct Observer {
     service: Service,
     context: RequestContext,
-    queue: Queue,
+    queue: WaitQueue,
     leaders: mpsc::Sender<Result<LeaderResponse, Status>>,
 }
 
@@ -195,7 +195,7 @@ impl Observer {
     }
 
     /// Follows one leader until its key is removed.
-    async fn follow_one(&self) -> Result<(), Failure> {
+    async fn follow_one(&self) -> Result<(), RequestError> {
         let (mut header, first) = self.queue.first().await?;
         let leader = match first {
             Some(first) => first,

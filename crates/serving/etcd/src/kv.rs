@@ -4,13 +4,12 @@
 //! delete uses the equivalent operation of Holdfast's own API if it can. All other requests run as
 //! an etcd transaction in the state machine; read-only ones bypass the Raft log.
 //!
-//! A large response reserves memory from the node's budget (`held`). If it exceeds the size of one
-//! read, or no memory is free, [`crate::large`] builds it in parts.
+//! A large response reserves memory from the node's budget. If it exceeds the size of one read, or
+//! no memory is free, [`crate::large`] builds it in parts.
 //!
-//! The gateway routes each request to a replica. `Service::done` counts the result in the metrics.
-//! `Service::builder` builds etcd's responses. A read runs as a transaction of one step, and its
-//! [`Form`] says in which message the result is returned: that of the step itself (`Step`), or a
-//! chunk of a stream (`Stream`).
+//! The gateway routes each request to a replica. A read runs as a transaction of one operation (a
+//! *step*), and its [`ResponseKind`] says in which message the result is returned: that of the step
+//! itself, or a chunk of a stream.
 
 use std::convert::identity;
 use std::time::Duration;
@@ -33,8 +32,10 @@ use holdfast_wire::etcd::etcdserverpb::{
 use prost::Message;
 use tonic::{Request, Response, Status, async_trait};
 
-use crate::call::{Failure, RequestContext, Service, read_options, retry_rate_limited, unexpected};
-use crate::large::{Form, Reply, may_be_large};
+use crate::call::{
+    RequestContext, RequestError, Service, read_options, retry_rate_limited, unexpected,
+};
+use crate::large::{Reply, ResponseKind, may_be_large};
 use crate::{EtcdError, ResponseBuilder, key_value, request};
 
 /// Maximum number of entries in a stream's first chunk: few, so that the client gets it soon.
@@ -52,11 +53,10 @@ impl kv_server::Kv for Service {
         let context = self.context(&request)?;
         let read = read_options(request.get_ref().serializable);
         let level = Some(read.level);
-        // A *lone* range is one outside a transaction.
         let range = request::lone_range(request.into_inner())?;
         let kind = if range.range_end.is_empty() { Operation::Get } else { Operation::Scan };
-        let result = self.read_range(&context, range, read, Form::Step).await;
-        Ok(self.done(kind, level, started, result)?.into_inner().into_response(identity))
+        let result = self.read_range(&context, range, read, ResponseKind::Step).await;
+        Ok(self.finish_request(kind, level, started, result)?.into_inner().into_response(identity))
     }
 
     type RangeStreamStream = BoxStream<'static, Result<RangeStreamResponse, Status>>;
@@ -76,15 +76,22 @@ impl kv_server::Kv for Service {
         }
         if range.sort != i32::from(EtcdSort::Key) && !range.count_only {
             // Chunks in key order cannot form a response that is sorted by another field.
-            let reply = self.read_range(&context, range, read, Form::Stream).await?;
+            let reply = self.read_range(&context, range, read, ResponseKind::Stream).await?;
             return Ok(reply.into_response(|whole| {
                 stream::iter([Ok(RangeStreamResponse { range_response: Some(whole) })]).boxed()
             }));
         }
         // Each chunk is a separate read. The first one fixes (pins) the revision for all.
         let time = context.call.deadline.remaining();
-        let chunks =
-            Chunks { service: self.clone(), context, read, time, pinned: None, range, count: 0 };
+        let chunks = RangeChunks {
+            service: self.clone(),
+            context,
+            read,
+            time,
+            pinned: None,
+            range,
+            count: 0,
+        };
         let chunks = stream::unfold(Some(Box::new(chunks)), |chunks| async move {
             match chunks?.next().await {
                 Ok((chunk, rest)) => Some((Ok(chunk), rest)),
@@ -100,7 +107,7 @@ impl kv_server::Kv for Service {
         self.check_size(request.get_ref())?;
         let operation = request::put(request.into_inner())?;
         let result = self.write(&context, operation).await.and_then(|(header, outcome)| {
-            let builder = self.builder(&context);
+            let builder = self.response_builder(&context);
             match outcome {
                 Outcome::Applied(mutation) => Ok(builder.put(&header, mutation)),
                 Outcome::Etcd(outcome) => {
@@ -110,9 +117,8 @@ impl kv_server::Kv for Service {
                 other => Err(unexpected("put", &other)),
             }
         });
-        let response = self.done(Operation::Put, None, started, result)?.into_inner();
-        // `written` reserves memory for a large response if any is free, but never rejects it.
-        Ok(self.written(&context, response).into_response(identity))
+        let response = self.finish_request(Operation::Put, None, started, result)?.into_inner();
+        Ok(self.write_reply(&context, response).into_response(identity))
     }
 
     async fn delete_range(
@@ -124,7 +130,7 @@ impl kv_server::Kv for Service {
         self.check_size(request.get_ref())?;
         let result = self.delete(&context, request::delete_range(request.into_inner())?).await;
         Ok(self
-            .done(Operation::Delete, None, started, result)?
+            .finish_request(Operation::Delete, None, started, result)?
             .into_inner()
             .into_response(identity))
     }
@@ -133,7 +139,7 @@ impl kv_server::Kv for Service {
         let started = self.gateway.now();
         let context = self.context(&request)?;
         // The read options; `None` if the transaction writes or nests another one.
-        let reads = reads_of(request.get_ref());
+        let reads = read_only_options(request.get_ref());
         let operations_max = self.operations_max(&context, request.get_ref()).await;
         if reads.is_none() {
             self.check_size(request.get_ref())?;
@@ -145,7 +151,10 @@ impl kv_server::Kv for Service {
             Some(read) => self.read_txn(&context, txn, read).await,
             None => self.write_txn(&context, txn).await,
         };
-        Ok(self.done(Operation::Txn, level, started, result)?.into_inner().into_response(identity))
+        Ok(self
+            .finish_request(Operation::Txn, level, started, result)?
+            .into_inner()
+            .into_response(identity))
     }
 
     async fn compact(
@@ -168,7 +177,7 @@ impl kv_server::Kv for Service {
             }
             Err(error) => return Err(crate::error_of(&error)),
         };
-        let header = Some(self.builder(&context).header(&header));
+        let header = Some(self.response_builder(&context).header(&header));
         Ok(Response::new(CompactionResponse { header }))
     }
 }
@@ -188,9 +197,9 @@ impl Service {
 
     /// Wraps the response to a write, which may contain previous values. A large one reserves
     /// memory if any is free, but is sent in any case.
-    fn written<T: Message>(&self, context: &RequestContext, response: T) -> Reply<T> {
+    fn write_reply<T: Message>(&self, context: &RequestContext, response: T) -> Reply<T> {
         let held = self.gateway.hold_written(&context.keyspace, response.encoded_len());
-        Reply::Whole(response, held)
+        Reply::InMemory(response, held)
     }
 
     /// Reads a range, and reserves memory for its response if that is large.
@@ -199,20 +208,27 @@ impl Service {
         context: &RequestContext,
         range: EtcdRange,
         mut read: ReadOptions,
-        form: Form,
-    ) -> Result<Reply<RangeResponse>, Failure> {
+        response_kind: ResponseKind,
+    ) -> Result<Reply<RangeResponse>, RequestError> {
         if is_lookup(&range) {
             return self.look_up(context, range, read).await;
         }
         let mut attempt = if may_be_large(&range) {
-            Box::pin(self.read_without_waiting(context, &range, &read, form)).await
+            Box::pin(self.read_without_waiting(context, &range, &read, response_kind)).await
         } else {
-            self.read_once(context, range.clone(), &read, form).await
+            self.read_once(context, range.clone(), &read, response_kind).await
         };
-        if range.revision <= 0 && attempt.as_ref().is_err_and(Failure::is_compacted) {
+        if range.revision <= 0 && attempt.as_ref().is_err_and(RequestError::is_compacted) {
             // A compaction has come between two reads of the newest revision.
             read.is_admitted = true;
-            attempt = self.read_once(&self.renewed(context), range.clone(), &read, form).await;
+            attempt = self
+                .read_once(
+                    &self.with_renewed_deadline(context),
+                    range.clone(),
+                    &read,
+                    response_kind,
+                )
+                .await;
         }
         match attempt {
             Ok(Some(reply)) => return Ok(reply),
@@ -223,7 +239,7 @@ impl Service {
         }
         // The rate limit has admitted the first attempt, and charged for it.
         read.is_admitted = true;
-        Box::pin(self.run_large(context, &only(range), Some(read), form)).await
+        Box::pin(self.run_large(context, &single_range_txn(range), Some(read), response_kind)).await
     }
 
     /// Reads a range with a single read. Returns `None` if no memory is free for its response.
@@ -232,15 +248,16 @@ impl Service {
         context: &RequestContext,
         range: EtcdRange,
         read: &ReadOptions,
-        form: Form,
-    ) -> Result<Option<Reply<RangeResponse>>, Failure> {
-        let (header, outcome) = self.run(context, only(range), Some(read.clone())).await?;
+        response_kind: ResponseKind,
+    ) -> Result<Option<Reply<RangeResponse>>, RequestError> {
+        let (header, outcome) =
+            self.run(context, single_range_txn(range), Some(read.clone())).await?;
         let Ok(held) = self.gateway.hold_read(&context.keyspace, bytes_of(&outcome)) else {
             return Ok(None);
         };
-        let result = self.builder(context).range(&header, outcome);
+        let result = self.response_builder(context).range(&header, outcome);
         let response = result.ok_or_else(|| unexpected("range", &"another step"))?;
-        self.range_reply(context, header, response, held, form).await.map(Some)
+        self.range_reply(context, header, response, held, response_kind).await.map(Some)
     }
 
     /// Executes a read-only transaction, and reserves memory for its response if that is large.
@@ -249,11 +266,14 @@ impl Service {
         context: &RequestContext,
         txn: EtcdTxn,
         mut read: ReadOptions,
-    ) -> Result<Reply<TxnResponse>, Failure> {
+    ) -> Result<Reply<TxnResponse>, RequestError> {
         match self.run(context, txn.clone(), Some(read.clone())).await {
             Ok((header, outcome)) => {
                 if let Ok(held) = self.gateway.hold_read(&context.keyspace, bytes_of(&outcome)) {
-                    return Ok(Reply::Whole(self.builder(context).txn(&header, outcome), held));
+                    return Ok(Reply::InMemory(
+                        self.response_builder(context).txn(&header, outcome),
+                        held,
+                    ));
                 }
             }
             Err(failure) if failure.is_result_too_large() => {}
@@ -261,7 +281,7 @@ impl Service {
         }
         // As for a range. Nothing of the first result stays in memory meanwhile.
         read.is_admitted = true;
-        Box::pin(self.run_large(context, &txn, Some(read), Form::Txn)).await
+        Box::pin(self.run_large(context, &txn, Some(read), ResponseKind::Txn)).await
     }
 
     /// Executes a transaction through the log.
@@ -269,16 +289,16 @@ impl Service {
         &self,
         context: &RequestContext,
         txn: EtcdTxn,
-    ) -> Result<Reply<TxnResponse>, Failure> {
+    ) -> Result<Reply<TxnResponse>, RequestError> {
         let copy = may_return_many(&txn).then(|| txn.clone());
         let result = self.run(context, txn, None).await;
         if let Some(txn) = copy
-            && result.as_ref().is_err_and(Failure::is_result_too_large)
+            && result.as_ref().is_err_and(RequestError::is_result_too_large)
         {
-            return Box::pin(self.run_large(context, &txn, None, Form::Txn)).await;
+            return Box::pin(self.run_large(context, &txn, None, ResponseKind::Txn)).await;
         }
         let (header, outcome) = result?;
-        Ok(self.written(context, self.builder(context).txn(&header, outcome)))
+        Ok(self.write_reply(context, self.response_builder(context).txn(&header, outcome)))
     }
 
     /// Deletes a key or an interval.
@@ -286,24 +306,25 @@ impl Service {
         &self,
         context: &RequestContext,
         operation: holdfast_kv::Operation,
-    ) -> Result<Reply<DeleteRangeResponse>, Failure> {
+    ) -> Result<Reply<DeleteRangeResponse>, RequestError> {
         let copy = match &operation {
             holdfast_kv::Operation::Etcd(txn) if may_return_many(txn) => Some(txn.clone()),
             _ => None,
         };
         let result = self.write(context, operation).await;
         if let Some(txn) = copy
-            && result.as_ref().is_err_and(Failure::is_result_too_large)
+            && result.as_ref().is_err_and(RequestError::is_result_too_large)
         {
-            return Box::pin(self.run_large(context, &txn, None, Form::Step)).await;
+            return Box::pin(self.run_large(context, &txn, None, ResponseKind::Step)).await;
         }
-        let builder = self.builder(context);
+        let builder = self.response_builder(context);
         let response = match result? {
             (header, Outcome::Applied(mutation)) => Some(builder.delete(&header, mutation)),
             (header, Outcome::Etcd(outcome)) => builder.delete_range(&header, outcome),
             (_, other) => return Err(unexpected("delete", &other)),
         };
-        Ok(self.written(context, response.ok_or_else(|| unexpected("delete", &"another step"))?))
+        Ok(self
+            .write_reply(context, response.ok_or_else(|| unexpected("delete", &"another step"))?))
     }
 
     async fn look_up(
@@ -311,7 +332,7 @@ impl Service {
         context: &RequestContext,
         range: EtcdRange,
         read: ReadOptions,
-    ) -> Result<Reply<RangeResponse>, Failure> {
+    ) -> Result<Reply<RangeResponse>, RequestError> {
         let revision = Revision(u64::try_from(range.revision).unwrap_or(0));
         let get = Get { keyspace: context.keyspace.clone(), key: range.key, read, revision };
         let ApiResponse { header, value: GetResult { entry, held, .. } } =
@@ -324,15 +345,15 @@ impl Service {
                 kv.lease = 0;
             }
         }
-        let header = Some(self.builder(context).header(&header));
-        Ok(Reply::Whole(RangeResponse { header, kvs, more: false, count }, held))
+        let header = Some(self.response_builder(context).header(&header));
+        Ok(Reply::InMemory(RangeResponse { header, kvs, more: false, count }, held))
     }
 
     pub(crate) async fn write(
         &self,
         context: &RequestContext,
         operation: holdfast_kv::Operation,
-    ) -> Result<(Header, Outcome), Failure> {
+    ) -> Result<(Header, Outcome), RequestError> {
         let write = Write { keyspace: context.keyspace.clone(), operation, session: None };
         let ApiResponse { header, value } = self.gateway.write(&context.call, write).await?;
         match value {
@@ -347,7 +368,7 @@ impl Service {
         context: &RequestContext,
         txn: EtcdTxn,
         reads: Option<ReadOptions>,
-    ) -> Result<(Header, EtcdOutcome), Failure> {
+    ) -> Result<(Header, EtcdOutcome), RequestError> {
         if let Some(read) = reads {
             let request = EtcdRead { keyspace: context.keyspace.clone(), txn, read };
             let ApiResponse { header, value } =
@@ -366,9 +387,9 @@ impl Service {
         context: &RequestContext,
         range: EtcdRange,
         read: &ReadOptions,
-    ) -> Result<(Header, EtcdOutcome), Failure> {
+    ) -> Result<(Header, EtcdOutcome), RequestError> {
         let keyspace = context.keyspace.clone();
-        let txn = only(range);
+        let txn = single_range_txn(range);
         let read = read.clone();
         let request = EtcdRead { keyspace, txn, read };
         let read = || self.gateway.etcd_read(&context.call, request.clone());
@@ -415,7 +436,7 @@ pub(crate) fn with_reservation<T>((message, held): (T, Option<HeldReservation>))
 }
 
 /// Returns the transaction whose only step is `range`.
-pub(crate) fn only(range: EtcdRange) -> EtcdTxn {
+pub(crate) fn single_range_txn(range: EtcdRange) -> EtcdTxn {
     EtcdTxn { success: vec![EtcdOperation::Range(range).into()], ..EtcdTxn::default() }
 }
 
@@ -455,7 +476,7 @@ fn operations_of(txn: &TxnRequest) -> usize {
 }
 
 /// Returns the read options of a read-only transaction; `None` if it writes or nests another one.
-fn reads_of(request: &TxnRequest) -> Option<ReadOptions> {
+fn read_only_options(request: &TxnRequest) -> Option<ReadOptions> {
     let mut serializable = true;
     for step in request.success.iter().chain(&request.failure) {
         let Some(Step::RequestRange(range)) = &step.request else { return None };
@@ -465,7 +486,7 @@ fn reads_of(request: &TxnRequest) -> Option<ReadOptions> {
 }
 
 /// A range that is streamed in chunks, all of them at the revision of the first one.
-struct Chunks {
+struct RangeChunks {
     service: Service,
     context: RequestContext,
     read: ReadOptions,
@@ -479,15 +500,16 @@ struct Chunks {
     count: i64,
 }
 
-impl Chunks {
+impl RangeChunks {
     /// Returns the next chunk, and the rest unless it was the last.
     async fn next(
         mut self: Box<Self>,
-    ) -> Result<(RangeStreamResponse, Option<Box<Self>>), Failure> {
+    ) -> Result<(RangeStreamResponse, Option<Box<Self>>), RequestError> {
         if self.range.count_only {
             let Self { service, context, range, read, .. } = *self;
-            let (header, outcome) = service.run(&context, only(range), Some(read)).await?;
-            let range_response = service.builder(&context).range(&header, outcome);
+            let (header, outcome) =
+                service.run(&context, single_range_txn(range), Some(read)).await?;
+            let range_response = service.response_builder(&context).range(&header, outcome);
             return Ok((RangeStreamResponse { range_response }, None));
         }
         let mut chunk = self.chunk().await?;
@@ -514,7 +536,7 @@ impl Chunks {
         Ok((RangeStreamResponse { range_response: Some(chunk) }, None))
     }
 
-    async fn chunk(&mut self) -> Result<RangeResponse, Failure> {
+    async fn chunk(&mut self) -> Result<RangeResponse, RequestError> {
         self.context.call.deadline = Deadline::after(self.time);
         let mut range = EtcdRange { part_bytes: CHUNK_BYTES, sort: 0, ..self.range.clone() };
         if self.pinned.is_none() {
@@ -528,21 +550,21 @@ impl Chunks {
                 self.range.revision = i64::try_from(header.revision.0).unwrap_or(i64::MAX);
             }
         }
-        let result = self.service.builder(&self.context).range(&header, outcome);
+        let result = self.service.response_builder(&self.context).range(&header, outcome);
         result.ok_or_else(|| unexpected("range", &"another step"))
     }
 
     /// Returns the number of keys after those that were sent.
-    async fn rest(&mut self) -> Result<i64, Failure> {
+    async fn rest(&mut self) -> Result<i64, RequestError> {
         self.context.call.deadline = Deadline::after(self.time);
         let range = EtcdRange { limit: 0, count_only: true, ..self.range.clone() };
         let (header, outcome) = self.service.read_part(&self.context, range, &self.read).await?;
-        let result = self.service.builder(&self.context).range(&header, outcome);
+        let result = self.service.response_builder(&self.context).range(&header, outcome);
         Ok(result.ok_or_else(|| unexpected("range", &"another step"))?.count)
     }
 
     fn header(&self, header: &Header) -> ResponseHeader {
-        let builder: ResponseBuilder = self.service.builder(&self.context);
+        let builder: ResponseBuilder = self.service.response_builder(&self.context);
         builder.header(header)
     }
 }
@@ -562,7 +584,7 @@ mod tests {
     #[test]
     fn a_transaction_is_read_as_strictly_as_its_strictest_range() {
         let level = |success: Vec<RequestOp>, failure: Vec<RequestOp>| {
-            reads_of(&TxnRequest { success, failure, ..TxnRequest::default() })
+            read_only_options(&TxnRequest { success, failure, ..TxnRequest::default() })
                 .map(|read| read.level)
         };
         let follower = Some(ReadLevel::Follower);

@@ -1,7 +1,7 @@
 //! etcd's service `Lease`: keys that live as long as a client renews their lease.
 //!
 //! etcd counts TTLs in seconds and has signed IDs. The gateway, which routes requests to replicas,
-//! uses milliseconds and unsigned IDs. `Service::done` counts a result in the metrics.
+//! uses milliseconds and unsigned IDs. `Service::finish_request` counts a result in the metrics.
 //! `with_reservation` keeps the memory of a large response reserved until it is sent.
 //! `until_leader_lost` fails a stream when the leader is lost, if the client has asked for that.
 
@@ -24,7 +24,7 @@ use holdfast_wire::etcd::etcdserverpb::{
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
 use crate::EtcdError;
-use crate::call::{Failure, RequestContext, Service};
+use crate::call::{RequestContext, RequestError, Service};
 use crate::kv::with_reservation;
 
 /// Minimum time to live, to which shorter ones are raised: one and a half election timeouts
@@ -47,7 +47,7 @@ impl lease_server::Lease for Service {
         let context = self.context(&request)?;
         let LeaseGrantRequest { ttl, id } = request.into_inner();
         let result = self.grant_lease(&context, id, ttl).await;
-        self.done(Operation::Lease, None, started, result)
+        self.finish_request(Operation::Lease, None, started, result)
     }
 
     async fn lease_revoke(
@@ -59,11 +59,11 @@ impl lease_server::Lease for Service {
         let result = async {
             let id = lease_id(request.get_ref().id)?;
             let result = self.gateway.revoke(&context.call, &context.keyspace, id, None).await?;
-            let header = Some(self.builder(&context).header(&result.header));
+            let header = Some(self.response_builder(&context).header(&result.header));
             Ok(LeaseRevokeResponse { header })
         };
         let result = result.await;
-        self.done(Operation::Lease, None, started, result)
+        self.finish_request(Operation::Lease, None, started, result)
     }
 
     type LeaseKeepAliveStream = BoxStream<'static, Result<LeaseKeepAliveResponse, Status>>;
@@ -94,7 +94,9 @@ impl lease_server::Lease for Service {
         let context = self.context(&request)?;
         let LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         let result = self.inspect_lease(&context, id, keys).await;
-        Ok(with_reservation(self.done(Operation::Lease, None, started, result)?.into_inner()))
+        Ok(with_reservation(
+            self.finish_request(Operation::Lease, None, started, result)?.into_inner(),
+        ))
     }
 
     async fn lease_leases(
@@ -104,7 +106,9 @@ impl lease_server::Lease for Service {
         let started = self.gateway.now();
         let context = self.context(&request)?;
         let result = self.list_leases(&context).await;
-        Ok(with_reservation(self.done(Operation::Lease, None, started, result)?.into_inner()))
+        Ok(with_reservation(
+            self.finish_request(Operation::Lease, None, started, result)?.into_inner(),
+        ))
     }
 }
 
@@ -114,7 +118,7 @@ impl Service {
         context: &RequestContext,
         id: i64,
         ttl: i64,
-    ) -> Result<LeaseGrantResponse, Failure> {
+    ) -> Result<LeaseGrantResponse, RequestError> {
         let ttl = Duration::from_secs(u64::try_from(ttl).unwrap_or(0));
         if ttl > LEASE_TTL_MAX {
             return Err(EtcdError::LeaseTtlTooLarge.into());
@@ -129,7 +133,7 @@ impl Service {
         };
         let ApiResponse { header, value } = self.gateway.grant(&context.call, grant).await?;
         Ok(LeaseGrantResponse {
-            header: Some(self.builder(context).header(&header)),
+            header: Some(self.response_builder(context).header(&header)),
             id: value.id.0.cast_signed(),
             ttl: seconds(value.ttl_ms),
             error: String::new(),
@@ -157,10 +161,15 @@ impl Service {
                 vec![allowed.and(Err(ApiError::LeaseNotFound)); batch.len()]
             }
         };
-        let builder = self.builder(&context);
-        let responses = batch.iter().zip(results).map(|(request, renewed)| {
-            self.gateway.finished(Operation::Lease, None, renewed.as_ref().err(), started);
-            let (header, ttl) = match renewed {
+        let builder = self.response_builder(&context);
+        let responses = batch.iter().zip(results).map(|(request, with_renewed_deadline)| {
+            self.gateway.finished(
+                Operation::Lease,
+                None,
+                with_renewed_deadline.as_ref().err(),
+                started,
+            );
+            let (header, ttl) = match with_renewed_deadline {
                 Ok(ApiResponse { header, value: LeaseRemaining { ttl_ms: 0, .. } }) => (header, 0),
                 Ok(ApiResponse { header, value }) => (header, seconds(value.granted_ms)),
                 Err(ApiError::LeaseNotFound) => (self.gateway.plain_header(), 0),
@@ -178,7 +187,7 @@ impl Service {
         context: &RequestContext,
         id: i64,
         keys: bool,
-    ) -> Result<(LeaseTimeToLiveResponse, Option<HeldReservation>), Failure> {
+    ) -> Result<(LeaseTimeToLiveResponse, Option<HeldReservation>), RequestError> {
         let found = match lease_id(id) {
             Ok(lease) => self.gateway.look(&context.call, &context.keyspace, lease, keys).await?,
             Err(_) => {
@@ -186,7 +195,7 @@ impl Service {
                 ApiResponse { header: self.header_now(context).await?, value: None }
             }
         };
-        let header = Some(self.builder(context).header(&found.header));
+        let header = Some(self.response_builder(context).header(&found.header));
         let Some(state) = found.value else {
             let none = LeaseTimeToLiveResponse { header, id, ttl: NO_LEASE, ..Default::default() };
             return Ok((none, None));
@@ -207,7 +216,7 @@ impl Service {
     async fn list_leases(
         &self,
         context: &RequestContext,
-    ) -> Result<(LeaseLeasesResponse, Option<HeldReservation>), Failure> {
+    ) -> Result<(LeaseLeasesResponse, Option<HeldReservation>), RequestError> {
         let mut found = Vec::new();
         let mut after = LeaseId(0);
         let mut reservation = None;
@@ -229,7 +238,7 @@ impl Service {
         let held = reservation.map(|reservation| reservation.keep(found.len() * LISTED_BYTES));
         found.sort_unstable();
         let leases = found.into_iter().map(|(_, id)| LeaseStatus { id: id.0.cast_signed() });
-        let header = Some(self.builder(context).header(&header));
+        let header = Some(self.response_builder(context).header(&header));
         Ok((LeaseLeasesResponse { header, leases: leases.collect() }, held))
     }
 }

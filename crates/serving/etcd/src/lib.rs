@@ -4,9 +4,9 @@
 //! An etcd keyspace has a single range (shard), and appears to its clients as a separate etcd
 //! cluster. [`adapter`] adds the services to a client port.
 //!
-//! An `Adapter` has the functions that build the gRPC services and HTTP pages for each thread of
-//! the port. A `Guard` limits the size of a service's requests, and `Counted` adds its metrics. The
-//! module `recipe` has the queue of waiters on which etcd's locks and elections are built.
+//! An `Adapter` has the functions that build the gRPC services and HTTP endpoints for each thread
+//! of the port. A `Guard` limits the size of a service's requests. The module `recipe` has the
+//! queue of waiters on which etcd's locks and elections are built.
 //!
 //! Owns: etcd's messages in both directions, the order of its checks, its error texts and codes.
 //! Must never know: Raft, storage, which node holds what.
@@ -53,9 +53,9 @@ use tonic::service::Routes;
 
 pub use call::Service;
 pub use error::{EtcdError, error_of};
-pub use http::Pages;
-use http::Threads;
-use metrics::Counted;
+pub use http::HttpEndpoints;
+use http::HttpThreads;
+use metrics::MeteredService;
 pub use options::{InvalidOption, Listen, MetricsPort, Options};
 pub use request::{delete_range, lone_range, put, range, txn};
 pub use response::{ResponseBuilder, key_value};
@@ -65,14 +65,14 @@ pub fn adapter(options: &Options) -> Adapter {
     let options = Arc::new(options.clone());
     let others = options.clone();
     let of_pages = options.clone();
-    let threads = Threads::default();
+    let threads = HttpThreads::default();
     Adapter {
         keyspace: options.keyspace.clone(),
         // `KV` gets most requests, so it bypasses tonic's router.
         directly: Arc::new(move |gateway| vec![Box::new(kv(gateway, &options))]),
         mount: Arc::new(move |gateway, routes| mount(gateway, &others, routes)),
         // Plain HTTP: metrics, probes and JSON.
-        pages: Arc::new(move |gateway| Pages::of(gateway, &of_pages, &threads)),
+        pages: Arc::new(move |gateway| HttpEndpoints::of(gateway, &of_pages, &threads)),
         descriptors: DESCRIPTORS,
     }
 }
@@ -82,7 +82,7 @@ pub(crate) fn services(gateway: &Gateway, options: &Arc<Options>) -> Routes {
     mount(gateway, options, Routes::default().add_service(kv(gateway, options)))
 }
 
-fn kv(gateway: &Gateway, options: &Arc<Options>) -> Counted<Guard<KvServer<Service>>> {
+fn kv(gateway: &Gateway, options: &Arc<Options>) -> MeteredService<Guard<KvServer<Service>>> {
     let limit = options.message_bytes_max();
     let kv = KvServer::new(Service::new(gateway.clone(), options.clone()));
     guarded(gateway, options, kv.max_decoding_message_size(limit))
@@ -112,11 +112,11 @@ fn mount(gateway: &Gateway, options: &Arc<Options>, routes: Routes) -> Routes {
 
 /// Wraps a service in the size check, which reports errors like etcd's transport, and in the
 /// metrics.
-fn guarded<S>(gateway: &Gateway, options: &Arc<Options>, service: S) -> Counted<Guard<S>> {
+fn guarded<S>(gateway: &Gateway, options: &Arc<Options>, service: S) -> MeteredService<Guard<S>> {
     let limit = options.message_bytes_max();
     // `arrivals` is the node's memory budget for requests that are still being received.
     let guard = Guard::with_statuses(too_large, service, limit, gateway.arrivals());
-    Counted::new(guard, Service::new(gateway.clone(), options.clone()))
+    MeteredService::new(guard, Service::new(gateway.clone(), options.clone()))
 }
 
 /// Returns the error of etcd's transport for a message that was rejected.

@@ -1,10 +1,10 @@
 //! etcd's service `Lock`.
 //!
 //! Each caller puts a key with its lease under the name of the lock, and the caller with the oldest
-//! key holds it. [`Queue`] implements the waiting, which is the same as for elections.
+//! key holds it. [`WaitQueue`] implements the waiting, which is the same as for elections.
 //!
-//! etcd calls locks and elections *recipes*. `recipe_done` counts a result in the metrics, and
-//! converts an error as etcd does for them. `builder` builds the response headers.
+//! etcd calls locks and elections *recipes*. `finish_recipe_request` counts a result in the
+//! metrics, and converts an error as etcd does for them.
 
 use bytes::Bytes;
 use holdfast_wire::etcd::etcdserverpb::DeleteRangeRequest;
@@ -13,8 +13,8 @@ use holdfast_wire::etcd::v3lockpb::{
 };
 use tonic::{Request, Response, Status, async_trait};
 
-use crate::call::{Failure, RequestContext, Service};
-use crate::recipe::Queue;
+use crate::call::{RequestContext, RequestError, Service};
+use crate::recipe::WaitQueue;
 use crate::request;
 
 /// Error for a lease that expired while its owner waited. etcd calls that lease a session.
@@ -27,7 +27,7 @@ impl lock_server::Lock for Service {
         let context = self.context(&request)?;
         let LockRequest { name, lease } = request.into_inner();
         let result = self.take_lock(&context, name, lease).await;
-        self.recipe_done(started, result)
+        self.finish_recipe_request(started, result)
     }
 
     async fn unlock(
@@ -43,10 +43,10 @@ impl lock_server::Lock for Service {
             Err(error) => Err(error.into()),
         };
         let result = result.map(|(header, _)| {
-            let header = Some(self.builder(&context).header(&header));
+            let header = Some(self.response_builder(&context).header(&header));
             UnlockResponse { header }
         });
-        self.recipe_done(started, result)
+        self.finish_recipe_request(started, result)
     }
 }
 
@@ -57,8 +57,8 @@ impl Service {
         context: &RequestContext,
         name: Bytes,
         lease: i64,
-    ) -> Result<LockResponse, Failure> {
-        let queue = Queue::of(self, context, &name);
+    ) -> Result<LockResponse, RequestError> {
+        let queue = WaitQueue::of(self, context, &name);
         // Grants a new lease if the caller has specified none.
         let lease = queue.session(lease).await?;
         let entry = queue.join(lease, Bytes::new()).await?;
@@ -73,12 +73,12 @@ impl Service {
             let (held, own) = queue.get(entry.key.clone()).await?;
             if own.is_none() {
                 guard.keep();
-                return Err(Failure::Recipe(SESSION_EXPIRED));
+                return Err(RequestError::Recipe(SESSION_EXPIRED));
             }
             guard.keep();
             header = held;
         }
-        let header = Some(self.builder(context).header(&header));
+        let header = Some(self.response_builder(context).header(&header));
         Ok(LockResponse { header, key: entry.key })
     }
 }

@@ -9,9 +9,6 @@
 //!
 //! Clients that implement these recipes themselves compete on the same keys with callers of the
 //! services: names, compares and orders are those of etcd's package `concurrency`.
-//!
-//! `step_context` gives each request its own deadline, since the whole wait has none. `at_the_end`
-//! is a read of the key that was created first (`Ascend`) or last (`Descend`).
 
 use std::collections::VecDeque;
 
@@ -28,14 +25,14 @@ use holdfast_runtime::request::contain;
 use holdfast_runtime::spawn;
 use holdfast_runtime::stages;
 
-use crate::call::{Failure, RequestContext, Service, read_options, unexpected};
+use crate::call::{RequestContext, RequestError, Service, read_options, unexpected};
 
 /// Time to live of the lease that is granted to a caller without one, seconds.
 const SESSION_TTL_S: i64 = 60;
 
 /// The keys under a name.
 #[derive(Clone, Debug)]
-pub(crate) struct Queue {
+pub(crate) struct WaitQueue {
     service: Service,
     context: RequestContext,
     prefix: Bytes,
@@ -55,7 +52,7 @@ pub(crate) struct QueueEntry {
     pub first: Option<Entry>,
 }
 
-impl Queue {
+impl WaitQueue {
     /// Returns the queue called `name`.
     pub fn of(service: &Service, context: &RequestContext, name: &[u8]) -> Self {
         let prefix = [name, b"/"].concat().into();
@@ -63,7 +60,7 @@ impl Queue {
     }
 
     /// Returns the lease of a caller: the one it specifies, or else a new one.
-    pub async fn session(&self, lease: i64) -> Result<i64, Failure> {
+    pub async fn session(&self, lease: i64) -> Result<i64, RequestError> {
         match lease {
             0 => Ok(self.service.grant_lease(&self.step_context(), 0, SESSION_TTL_S).await?.id),
             lease => Ok(lease),
@@ -78,12 +75,12 @@ impl Queue {
     }
 
     /// Joins the queue with `value`, or finds the entry that the lease already has.
-    pub async fn join(&self, lease: i64, value: Bytes) -> Result<QueueEntry, Failure> {
+    pub async fn join(&self, lease: i64, value: Bytes) -> Result<QueueEntry, RequestError> {
         let key = self.key_of(lease);
         let put = put(&key, value, lease);
         let found = EtcdOperation::Range(EtcdRange { key: key.clone(), ..EtcdRange::default() });
         // Reads the oldest key of the queue.
-        let first = || EtcdOperation::Range(self.at_the_end(EtcdOrder::Ascend)).into();
+        let first = || EtcdOperation::Range(self.first_by_creation(EtcdOrder::Ascend)).into();
         let txn = EtcdTxn {
             compares: vec![created_at(&key, 0)],
             success: vec![put, first()],
@@ -103,13 +100,13 @@ impl Queue {
     }
 
     /// Waits until all keys that were created before `revision` are gone.
-    pub async fn wait_for_earlier(&self, revision: Revision) -> Result<(), Failure> {
+    pub async fn wait_for_earlier(&self, revision: Revision) -> Result<(), RequestError> {
         // Keeps this wait out of the log of slow requests.
         stages::waits_by_design();
         let before = i64::try_from(revision.0).unwrap_or(i64::MAX) - 1;
         loop {
             // Reads the newest of the earlier keys.
-            let range = self.at_the_end(EtcdOrder::Descend);
+            let range = self.first_by_creation(EtcdOrder::Descend);
             let range = EtcdRange { max_create_revision: before, ..range };
             let (header, last) = self.read(range).await?;
             let Some(last) = last else { return Ok(()) };
@@ -123,17 +120,21 @@ impl Queue {
     }
 
     /// Returns the first key, if there is any.
-    pub async fn first(&self) -> Result<(Header, Option<Entry>), Failure> {
-        self.read(self.at_the_end(EtcdOrder::Ascend)).await
+    pub async fn first(&self) -> Result<(Header, Option<Entry>), RequestError> {
+        self.read(self.first_by_creation(EtcdOrder::Ascend)).await
     }
 
     /// Returns one key, if it exists.
-    pub async fn get(&self, key: Bytes) -> Result<(Header, Option<Entry>), Failure> {
+    pub async fn get(&self, key: Bytes) -> Result<(Header, Option<Entry>), RequestError> {
         self.read(EtcdRange { key, ..EtcdRange::default() }).await
     }
 
     /// Follows the changes of a key or of the queue, from a revision on.
-    pub async fn follow(&self, watched: Watched, from: Revision) -> Result<Follow, Failure> {
+    pub async fn follow(
+        &self,
+        watched: Watched,
+        from: Revision,
+    ) -> Result<EventStream, RequestError> {
         let (key, prefix) = match watched {
             Watched::Key(key) => (key, false),
             Watched::All => (self.prefix.clone(), true),
@@ -142,19 +143,21 @@ impl Queue {
         let watch = Watch { keyspace, key, prefix, from, ..Watch::default() };
         let mut items = self.service.gateway.watch(&call, watch);
         match items.next().await {
-            Some(Ok(WatchItem::Created { .. })) => Ok(Follow { items, waiting: VecDeque::new() }),
+            Some(Ok(WatchItem::Created { .. })) => {
+                Ok(EventStream { items, waiting: VecDeque::new() })
+            }
             Some(Err(error)) => Err(error.into()),
             other => Err(unexpected("watch", &other)),
         }
     }
 
     /// Executes `steps` if `key` is still the one created at `revision`; returns whether it is.
-    pub async fn if_there(
+    pub async fn run_if_present(
         &self,
         key: &Bytes,
         revision: i64,
         steps: Vec<EtcdStep>,
-    ) -> Result<(Header, bool), Failure> {
+    ) -> Result<(Header, bool), RequestError> {
         let compares = vec![created_at(key, revision)];
         let txn = EtcdTxn { compares, success: steps, ..EtcdTxn::default() };
         let (header, outcome) = self.service.run(&self.step_context(), txn, None).await?;
@@ -162,12 +165,12 @@ impl Queue {
     }
 
     /// Returns a guard that removes `entry` from the queue when it is dropped, unless it is kept.
-    pub fn guard(&self, entry: &QueueEntry) -> Guard {
+    pub fn guard(&self, entry: &QueueEntry) -> DequeueGuard {
         let revision = i64::try_from(entry.revision.0).unwrap_or(i64::MAX);
-        Guard(Some((self.clone(), entry.key.clone(), revision)))
+        DequeueGuard(Some((self.clone(), entry.key.clone(), revision)))
     }
 
-    async fn read(&self, range: EtcdRange) -> Result<(Header, Option<Entry>), Failure> {
+    async fn read(&self, range: EtcdRange) -> Result<(Header, Option<Entry>), RequestError> {
         let success = vec![EtcdOperation::Range(range).into()];
         let txn = EtcdTxn { success, ..EtcdTxn::default() };
         let reads = Some(read_options(false));
@@ -175,11 +178,11 @@ impl Queue {
         Ok((header, entry_of(outcome.results.pop())?))
     }
 
-    /// Returns the range that holds only the key created first, or last.
-    fn at_the_end(&self, order: EtcdOrder) -> EtcdRange {
+    /// Returns the read of the key that was created first (`Ascend`) or last (`Descend`).
+    fn first_by_creation(&self, order: EtcdOrder) -> EtcdRange {
         EtcdRange {
             key: self.prefix.clone(),
-            range_end: after(&self.prefix),
+            range_end: prefix_end(&self.prefix),
             limit: 1,
             order: order.into(),
             sort: EtcdSort::Create.into(),
@@ -197,21 +200,21 @@ impl Queue {
 
 /// Removes an entry from its queue when it is dropped.
 #[derive(Debug)]
-pub(crate) struct Guard(Option<(Queue, Bytes, i64)>);
+pub(crate) struct DequeueGuard(Option<(WaitQueue, Bytes, i64)>);
 
-impl Guard {
+impl DequeueGuard {
     /// Leaves the entry in the queue.
     pub fn keep(mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for Guard {
+impl Drop for DequeueGuard {
     fn drop(&mut self) {
         let Some((queue, key, revision)) = self.0.take() else { return };
         // The caller has stopped waiting. If this fails too, the entry expires with its lease.
         spawn(contain(Box::pin(async move {
-            let _ = queue.if_there(&key, revision, vec![delete(&key)]).await;
+            let _ = queue.run_if_present(&key, revision, vec![delete(&key)]).await;
         })));
     }
 }
@@ -225,14 +228,14 @@ pub(crate) enum Watched {
 }
 
 /// A stream of single changes.
-pub(crate) struct Follow {
+pub(crate) struct EventStream {
     items: Items<WatchItem>,
     waiting: VecDeque<(Header, Event)>,
 }
 
-impl Follow {
+impl EventStream {
     /// Returns the next change; `None` if it was compacted before it was read: start again.
-    pub async fn next(&mut self) -> Result<Option<(Header, Event)>, Failure> {
+    pub async fn next(&mut self) -> Result<Option<(Header, Event)>, RequestError> {
         loop {
             if let Some((header, event)) = self.waiting.pop_front() {
                 if let Some(rest) = event.slice(1..usize::MAX) {
@@ -281,7 +284,7 @@ fn created_at(key: &Bytes, revision: i64) -> EtcdCompare {
 }
 
 /// The one entry of a range, if there is any.
-fn entry_of(result: Option<EtcdResult>) -> Result<Option<Entry>, Failure> {
+fn entry_of(result: Option<EtcdResult>) -> Result<Option<Entry>, RequestError> {
     match result {
         Some(EtcdResult::Range { entries, .. }) => Ok(entries.into_iter().next()),
         other => Err(unexpected("range", &other)),
@@ -289,7 +292,7 @@ fn entry_of(result: Option<EtcdResult>) -> Result<Option<Entry>, Failure> {
 }
 
 /// The first key after those that start with `prefix`, which ends in `/`.
-fn after(prefix: &[u8]) -> Bytes {
+fn prefix_end(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     if let Some(last) = end.last_mut() {
         *last += 1;
@@ -303,6 +306,6 @@ mod tests {
 
     #[test]
     fn the_keys_of_a_name_are_those_with_its_slash_in_front() {
-        assert_eq!(after(b"name/"), Bytes::from_static(b"name0"));
+        assert_eq!(prefix_end(b"name/"), Bytes::from_static(b"name0"));
     }
 }

@@ -27,8 +27,8 @@ use tonic::{Code, Status};
 use tower_service::Service as _;
 
 use super::paths::PATHS;
-use super::pieces::Pieces;
-use super::read::Reading;
+use super::pieces::JsonPieces;
+use super::read::MessageSeed;
 use super::write::append;
 
 /// Size of the prefix of a message: a flag and a length.
@@ -78,7 +78,7 @@ pub(super) async fn respond(
     let length = reader.begin().await.and_then(|length| length.ok_or_else(no_response));
     let body = length.and_then(|length| match held.is_none().then(|| reader.take(length)) {
         Some(Some(message)) => json_of(method.response, message).map(Body::from),
-        _ => Ok(in_pieces(reader, Pieces::of(method.response, length), held)),
+        _ => Ok(in_pieces(reader, JsonPieces::of(method.response, length), held)),
     });
     match body {
         Ok(body) => ([(header::CONTENT_TYPE, "application/json")], body).into_response(),
@@ -88,7 +88,7 @@ pub(super) async fn respond(
 
 /// Returns a body that keeps its memory reservation `held` until it is sent. A task on this thread
 /// writes its pieces, not the thread that serves the connection.
-fn in_pieces(mut reader: MessageReader, pieces: Pieces, held: Option<HeldReservation>) -> Body {
+fn in_pieces(mut reader: MessageReader, pieces: JsonPieces, held: Option<HeldReservation>) -> Body {
     let (text, receiver) = mpsc::channel(PIECES_WAITING_MAX);
     let on_panic = text.clone();
     let writing = contain(Box::pin(async move { write_pieces(&mut reader, pieces, &text).await }));
@@ -105,7 +105,7 @@ fn in_pieces(mut reader: MessageReader, pieces: Pieces, held: Option<HeldReserva
 }
 
 /// Writes the message that has begun, while it arrives. Returns whether all of it was written.
-async fn write_pieces(reader: &mut MessageReader, mut pieces: Pieces, text: &Text) -> bool {
+async fn write_pieces(reader: &mut MessageReader, mut pieces: JsonPieces, text: &Text) -> bool {
     while !pieces.is_done() {
         let piece = reader.piece(&mut pieces).await;
         let has_failed = piece.is_err();
@@ -164,7 +164,7 @@ fn messages(method: &Method, body: &[u8]) -> Result<Vec<Vec<u8>>, Status> {
     let mut found = Vec::new();
     let mut text = Deserializer::from_slice(body);
     while text.end().is_err() {
-        found.push(Reading(method.request).deserialize(Quoting(&mut text)).map_err(bad)?);
+        found.push(MessageSeed(method.request).deserialize(Quoting(&mut text)).map_err(bad)?);
     }
     if found.is_empty() && !method.takes_stream {
         found.push(Vec::new());
@@ -210,7 +210,7 @@ async fn write_lines(mut reader: MessageReader, response: &'static Message, line
             Ok(Some(length)) => match reader.take(length) {
                 Some(message) => line_of(response, message),
                 None => {
-                    let pieces = Pieces::of(response, length);
+                    let pieces = JsonPieces::of(response, length);
                     let has_begun = lines.send(Ok(LINE.0.into())).await.is_ok();
                     if !has_begun || !write_pieces(&mut reader, pieces, &lines).await {
                         return;
@@ -306,7 +306,7 @@ impl MessageReader {
     }
 
     /// Returns the next piece of the text of the message that has begun.
-    async fn piece(&mut self, pieces: &mut Pieces) -> Result<Bytes, Status> {
+    async fn piece(&mut self, pieces: &mut JsonPieces) -> Result<Bytes, Status> {
         loop {
             let piece = pieces.next(&mut self.read)?;
             if !piece.is_empty() {

@@ -1,10 +1,10 @@
-//! etcd's plain HTTP endpoints ("pages"): metrics, health probes, `/version`, and the API as JSON.
+//! etcd's plain HTTP endpoints: metrics, health probes, `/version`, and the API as JSON.
 //!
 //! They are served on the node's HTTP port. They are also served beside gRPC on every client port,
 //! for the keyspace of the connection, because JSON clients use the addresses in the member list.
 //!
 //! A *keyspace* is a named set of keys, which etcd clients see as one etcd cluster. `Reactors` are
-//! threads with an async runtime each. `common_routes` are the pages of every kind of port, and
+//! threads with an async runtime each. `common_routes` are the endpoints of every kind of port, and
 //! `member_routes` adds `/metrics`, `/livez` and `/readyz`, as an etcd member has them.
 
 mod json;
@@ -44,11 +44,12 @@ use crate::{MetricsPort, Options, Service};
 /// The error of a node that is still recovering.
 const STARTING: &str = "the node is starting";
 
-/// The pages. The node counts as unhealthy until [`Pages::arrived`] is called.
+/// The shared state of the endpoints. The node counts as unhealthy until
+/// [`HttpEndpoints::set_running`] is called.
 #[derive(Debug)]
-pub struct Pages {
+pub struct HttpEndpoints {
     options: Arc<Options>,
-    threads: Threads,
+    threads: HttpThreads,
     node: OnceLock<RunningNode>,
 }
 
@@ -60,7 +61,7 @@ struct RunningNode {
 }
 
 /// The keyspace and the caller of a probe or a scrape.
-struct Target<'a> {
+struct ProbeTarget<'a> {
     gateway: &'a Gateway,
     keyspace: &'a str,
     /// Whether the operator has opened the metrics of the keyspace to everyone on this port.
@@ -72,14 +73,14 @@ struct Target<'a> {
 /// The threads for work that may take long, so that neither probes nor replicas wait for it.
 /// Each kind starts with its first request. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Threads {
+pub(crate) struct HttpThreads {
     json: Arc<OnceLock<Reactors>>,
     metrics: Arc<OnceLock<Reactors>>,
     /// The cached readiness of the node, which is computed on the metrics thread.
     readiness: readiness::Readiness,
 }
 
-impl Threads {
+impl HttpThreads {
     fn json(&self) -> &Reactors {
         self.json.get_or_init(|| Reactors::start_or_current("json"))
     }
@@ -92,12 +93,12 @@ impl Threads {
 
 /// The extension of a request that was translated from JSON.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Translated;
+pub(crate) struct FromJson;
 
 /// A request in progress on another thread, which is cancelled when this is dropped.
-struct Serving<T>(JoinHandle<Result<T, Panicked>>);
+struct AbortOnDrop<T>(JoinHandle<Result<T, Panicked>>);
 
-impl<T> Drop for Serving<T> {
+impl<T> Drop for AbortOnDrop<T> {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -110,25 +111,25 @@ struct Version {
     storage: String,
 }
 
-impl Pages {
-    /// Creates the pages of a node that is starting.
+impl HttpEndpoints {
+    /// Creates the endpoints of a node that is starting.
     pub fn new(options: &Options) -> Arc<Self> {
-        Self::with(Arc::new(options.clone()), Threads::default())
+        Self::with(Arc::new(options.clone()), HttpThreads::default())
     }
 
-    fn with(options: Arc<Options>, threads: Threads) -> Arc<Self> {
+    fn with(options: Arc<Options>, threads: HttpThreads) -> Arc<Self> {
         Arc::new(Self { options, threads, node: OnceLock::new() })
     }
 
-    /// Returns the pages for a client port of a running node.
-    pub(crate) fn of(gateway: &Gateway, options: &Arc<Options>, threads: &Threads) -> Routes {
+    /// Returns the endpoints for a client port of a running node.
+    pub(crate) fn of(gateway: &Gateway, options: &Arc<Options>, threads: &HttpThreads) -> Routes {
         let pages = Self::with(options.clone(), threads.clone());
-        pages.arrived(gateway);
+        pages.set_running(gateway);
         member_routes().route("/v3/{*method}", post(call)).with_state(pages).into()
     }
 
     /// Reports that the node is running. Only the first call has an effect.
-    pub fn arrived(&self, gateway: &Gateway) {
+    pub fn set_running(&self, gateway: &Gateway) {
         let routes = crate::services(gateway, &self.options).prepare();
         let _ = self.node.set(RunningNode { gateway: gateway.clone(), routes });
     }
@@ -145,7 +146,7 @@ impl Pages {
     }
 
     /// Returns the subject of a probe or a scrape.
-    fn target<'a>(&'a self, head: &'a Parts) -> Result<Target<'a>, &'static str> {
+    fn target<'a>(&'a self, head: &'a Parts) -> Result<ProbeTarget<'a>, &'static str> {
         let gateway = &self.node.get().ok_or(STARTING)?.gateway;
         let connection = head.extensions.get::<ConnectionInfo>();
         let port = head.extensions.get::<MetricsPort>();
@@ -154,7 +155,7 @@ impl Pages {
         let token = head.headers.get(header::AUTHORIZATION).filter(|_| port.is_none());
         let identity = gateway.caller(connection, token.map(HeaderValue::as_bytes));
         let deadline = Deadline::after(gateway.limits().deadline(None));
-        Ok(Target {
+        Ok(ProbeTarget {
             gateway,
             keyspace: published.unwrap_or_else(|| self.options.keyspace_at(connection)),
             is_published: published.is_some(),
@@ -190,7 +191,7 @@ impl Pages {
 }
 
 /// Returns the routes that every kind of port has.
-fn common_routes() -> Router<Arc<Pages>> {
+fn common_routes() -> Router<Arc<HttpEndpoints>> {
     Router::new()
         .route("/health", get(probes::health))
         .route("/livez/{check}", get(probes::checks))
@@ -199,14 +200,14 @@ fn common_routes() -> Router<Arc<Pages>> {
 }
 
 /// Returns the routes by which a port looks like an etcd member to monitoring.
-fn member_routes() -> Router<Arc<Pages>> {
+fn member_routes() -> Router<Arc<HttpEndpoints>> {
     common_routes()
         .route("/livez", get(probes::checks))
         .route("/readyz", get(probes::checks))
         .route("/metrics", get(scrapes::of_one))
 }
 
-async fn version(State(pages): State<Arc<Pages>>) -> Response {
+async fn version(State(pages): State<Arc<HttpEndpoints>>) -> Response {
     let cluster = pages.options.cluster_version();
     let version = Version {
         etcdserver: pages.options.version.clone(),
@@ -217,7 +218,7 @@ async fn version(State(pages): State<Arc<Pages>>) -> Response {
 }
 
 /// Calls a method of the API with a request in JSON.
-async fn call(State(pages): State<Arc<Pages>>, request: Request) -> Response {
+async fn call(State(pages): State<Arc<HttpEndpoints>>, request: Request) -> Response {
     let (head, mut body) = request.into_parts();
     let Some(method) = json::method_of(head.uri.path()) else {
         return json::refusal(&Status::not_found("Not Found"));
@@ -247,7 +248,7 @@ async fn call(State(pages): State<Arc<Pages>>, request: Request) -> Response {
     let arrived = node.gateway.arrival(name, &head.headers);
     let response = async move {
         let request = json::request_of(method, &head.headers, &body).map(|mut request| {
-            request.extensions_mut().insert(Translated);
+            request.extensions_mut().insert(FromJson);
             if let Some(connection) = head.extensions.get::<ConnectionInfo>() {
                 request.extensions_mut().insert(connection.clone());
             }
@@ -258,7 +259,7 @@ async fn call(State(pages): State<Arc<Pages>>, request: Request) -> Response {
     };
     let response = arrived.serve(Box::pin(response), |it| Outcome::Http(it.status().as_u16()));
     let thread = pages.threads.json().next_handle();
-    let mut serving = Serving(spawn_on(thread, contain(response)));
+    let mut serving = AbortOnDrop(spawn_on(thread, contain(response)));
     match (&mut serving.0).await {
         Ok(Ok(response)) => response,
         Ok(Err(Panicked(id))) => json::refusal(&crate::error_of(&ApiError::Defect(id))),

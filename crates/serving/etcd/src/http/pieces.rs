@@ -20,13 +20,13 @@ const PIECE_BYTES: usize = 64 * 1_024;
 const EMPTY: &[u8] = b"{}";
 
 /// The pieces of a response's JSON text. Together they are what [`append`] would write.
-pub(super) struct Pieces {
+pub(super) struct JsonPieces {
     /// The stack of messages that are being written, the outermost first; empty at the end.
-    open: Vec<Open>,
+    open: Vec<OpenMessage>,
 }
 
 /// A message of which a part is written.
-struct Open {
+struct OpenMessage {
     message: &'static Message,
     /// Length of the encoded fields that are not written yet.
     left_bytes: usize,
@@ -37,7 +37,7 @@ struct Open {
 }
 
 /// The key and the length with which an encoded field begins.
-struct Head {
+struct FieldHeader {
     number: u32,
     /// Length of the head, which includes the value of a number.
     bytes: usize,
@@ -45,10 +45,10 @@ struct Head {
     content_bytes: usize,
 }
 
-impl Pieces {
+impl JsonPieces {
     /// Begins the text of a message whose encoding has `bytes`.
     pub fn of(message: &'static Message, bytes: usize) -> Self {
-        Self { open: vec![Open::of(message, bytes)] }
+        Self { open: vec![OpenMessage::of(message, bytes)] }
     }
 
     /// Whether the whole text has been returned.
@@ -68,7 +68,7 @@ impl Pieces {
                 self.open.pop();
                 continue;
             }
-            let Some(head) = Head::of(input) else { break };
+            let Some(head) = FieldHeader::of(input) else { break };
             let is_whole = message.long_type(&head).is_none();
             if is_whole && input.len() < head.bytes + head.content_bytes {
                 break;
@@ -80,7 +80,7 @@ impl Pieces {
     }
 }
 
-impl Head {
+impl FieldHeader {
     /// Returns `None` if `input` ends within the head. The API has no fields of a fixed width.
     fn of(input: &[u8]) -> Option<Self> {
         let mut rest = input;
@@ -91,13 +91,13 @@ impl Head {
     }
 }
 
-impl Open {
+impl OpenMessage {
     fn of(message: &'static Message, bytes: usize) -> Self {
         Self { message, left_bytes: bytes, list: None, has_begun: false }
     }
 
     /// Returns the type of a field if it is a message that is written in pieces itself.
-    fn long_type(&self, head: &Head) -> Option<&'static Message> {
+    fn long_type(&self, head: &FieldHeader) -> Option<&'static Message> {
         match self.message.field(head.number)?.kind {
             Kind::Message(message) if head.content_bytes > PIECE_BYTES => Some(message),
             _ => None,
@@ -108,7 +108,7 @@ impl Open {
     /// which only the name is written.
     fn write_field(
         &mut self,
-        head: &Head,
+        head: &FieldHeader,
         input: &mut Bytes,
         text: &mut Vec<u8>,
     ) -> Result<Option<Self>, Status> {
@@ -211,7 +211,7 @@ mod tests {
         let response = method_of(path).unwrap().response;
         let (encoded, mut whole) = (Bytes::from(answer.encode_to_vec()), Vec::new());
         append(response, encoded.clone(), &mut whole).unwrap();
-        let mut writer = Pieces::of(response, encoded.len());
+        let mut writer = JsonPieces::of(response, encoded.len());
         // Frames of these lengths end within heads and within contents.
         let mut frames = encoded.chunks(if encoded.len() < 1_000 { 1 } else { 100_003 });
         let (mut input, mut pieces) = (Bytes::new(), Vec::new());

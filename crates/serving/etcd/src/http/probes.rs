@@ -3,7 +3,7 @@
 //! They need no credentials. A detailed reason may name any keyspace or range, so only callers who
 //! may monitor all keyspaces get one.
 //!
-//! [`Pages`] is the shared state of etcd's HTTP endpoints. A [`Target`] is the keyspace and the
+//! A [`ProbeTarget`] is the keyspace and the
 //! caller of one probe.
 //!
 //! The `gateway` routes requests to ranges (shards), and knows the state of this node. A
@@ -24,7 +24,7 @@ use holdfast_kv::command::EtcdAlarmKind;
 use holdfast_wire::v1::Availability;
 use serde::Serialize;
 
-use super::{Pages, Target, Threads};
+use super::{HttpEndpoints, HttpThreads, ProbeTarget};
 use crate::call::read_options;
 use crate::maintenance::alarm_name;
 
@@ -70,7 +70,7 @@ fn has(parameters: &Parameters, name: &str, value: &str) -> bool {
 
 /// Serves `/health`.
 pub(super) async fn health(
-    State(pages): State<Arc<Pages>>,
+    State(pages): State<Arc<HttpEndpoints>>,
     Query(parameters): Query<Parameters>,
     head: Parts,
 ) -> Response {
@@ -86,7 +86,7 @@ pub(super) async fn health(
 
 /// Serves `/livez` and `/readyz`, and each of their checks below them.
 pub(super) async fn checks(
-    State(pages): State<Arc<Pages>>,
+    State(pages): State<Arc<HttpEndpoints>>,
     Query(parameters): Query<Parameters>,
     head: Parts,
 ) -> (StatusCode, String) {
@@ -121,7 +121,7 @@ pub(super) async fn checks(
     }
 }
 
-impl Target<'_> {
+impl ProbeTarget<'_> {
     async fn check(&self, check: Check) -> Result<(), String> {
         let Self { gateway, keyspace, .. } = self;
         let fails_if = |is_so, reason: &str| if is_so { Err(reason.to_owned()) } else { Ok(()) };
@@ -146,7 +146,7 @@ impl Target<'_> {
 
     /// Checks that no alarm is raised, apart from excluded ones, that the node is ready, and that
     /// keys can be read.
-    async fn health(&self, parameters: &Parameters, threads: &Threads) -> Result<(), String> {
+    async fn health(&self, parameters: &Parameters, threads: &HttpThreads) -> Result<(), String> {
         let serializable = has(parameters, "serializable", "true");
         let status = self.gateway.keyspace_status(self.keyspace);
         let availability = self.gateway.keyspace_availability(self.keyspace);

@@ -23,9 +23,9 @@ static STANDARD: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, BASE6
 static URL_SAFE: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, BASE64);
 
 /// Reads a message; returns it encoded.
-pub(super) struct Reading(pub &'static Message);
+pub(super) struct MessageSeed(pub &'static Message);
 
-impl<'de> DeserializeSeed<'de> for Reading {
+impl<'de> DeserializeSeed<'de> for MessageSeed {
     type Value = Vec<u8>;
 
     fn deserialize<D: Deserializer<'de>>(self, text: D) -> Result<Vec<u8>, D::Error> {
@@ -33,7 +33,7 @@ impl<'de> DeserializeSeed<'de> for Reading {
     }
 }
 
-impl<'de> Visitor<'de> for Reading {
+impl<'de> Visitor<'de> for MessageSeed {
     type Value = Vec<u8>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -49,7 +49,7 @@ impl<'de> Visitor<'de> for Reading {
                 map.next_value::<IgnoredAny>()?;
                 continue;
             };
-            let Some(encoded) = map.next_value_seed(OfField(field))? else { continue };
+            let Some(encoded) = map.next_value_seed(FieldSeed(field))? else { continue };
             if let Some(oneof) = field.oneof {
                 let mut others = all.iter().filter(|other| other.oneof == field.oneof);
                 if others.any(|other| found.contains_key(&other.number)) {
@@ -69,9 +69,9 @@ impl<'de> Visitor<'de> for Reading {
 }
 
 /// Reads the value of a field; returns the encoded field, or `None` for null.
-struct OfField(&'static Field);
+struct FieldSeed(&'static Field);
 
-impl<'de> DeserializeSeed<'de> for OfField {
+impl<'de> DeserializeSeed<'de> for FieldSeed {
     type Value = Option<Vec<u8>>;
 
     fn deserialize<D: Deserializer<'de>>(self, text: D) -> Result<Self::Value, D::Error> {
@@ -79,7 +79,7 @@ impl<'de> DeserializeSeed<'de> for OfField {
     }
 }
 
-impl<'de> Visitor<'de> for OfField {
+impl<'de> Visitor<'de> for FieldSeed {
     type Value = Option<Vec<u8>>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -97,10 +97,9 @@ impl<'de> Visitor<'de> for OfField {
     fn visit_some<D: Deserializer<'de>>(self, text: D) -> Result<Self::Value, D::Error> {
         let field = self.0;
         if field.is_list {
-            return text.deserialize_any(List(field)).map(Some);
+            return text.deserialize_any(ListVisitor(field)).map(Some);
         }
-        // `One` reads a single value of the field's type.
-        let Some(value) = One(&field.kind).deserialize(text)? else { return Ok(None) };
+        let Some(value) = ValueSeed(&field.kind).deserialize(text)? else { return Ok(None) };
         let has_presence = field.oneof.is_some() || matches!(field.kind, Kind::Message(_));
         let mut encoded = Vec::new();
         // Otherwise a field with the default value is not set, whatever it was before.
@@ -112,9 +111,9 @@ impl<'de> Visitor<'de> for OfField {
 }
 
 /// Reads a list; returns it as an encoded field.
-struct List(&'static Field);
+struct ListVisitor(&'static Field);
 
-impl<'de> Visitor<'de> for List {
+impl<'de> Visitor<'de> for ListVisitor {
     type Value = Vec<u8>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -123,7 +122,7 @@ impl<'de> Visitor<'de> for List {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Vec<u8>, A::Error> {
         let (mut encoded, mut packed) = (Vec::new(), Vec::new());
-        while let Some(value) = list.next_element_seed(One(&self.0.kind))? {
+        while let Some(value) = list.next_element_seed(ValueSeed(&self.0.kind))? {
             match value {
                 Some(Value::Number(number)) => encode_varint(number, &mut packed),
                 Some(value) => value.encode(self.0.number, &mut encoded),
@@ -168,9 +167,9 @@ impl Value {
 }
 
 /// Reads one value of a type. `None`: an enumeration has no value of this name.
-struct One(&'static Kind);
+struct ValueSeed(&'static Kind);
 
-impl One {
+impl ValueSeed {
     /// Returns a whole number if the type has it; `given` is what the text contains.
     fn number<E: Error>(&self, number: i128, given: Unexpected<'_>) -> Result<Option<Value>, E> {
         let number = match self.0 {
@@ -184,13 +183,13 @@ impl One {
     }
 }
 
-impl<'de> DeserializeSeed<'de> for One {
+impl<'de> DeserializeSeed<'de> for ValueSeed {
     type Value = Option<Value>;
 
     fn deserialize<D: Deserializer<'de>>(self, text: D) -> Result<Self::Value, D::Error> {
         match self.0 {
             Kind::Message(message) => {
-                Reading(message).deserialize(text).map(|message| Some(Value::Bytes(message)))
+                MessageSeed(message).deserialize(text).map(|message| Some(Value::Bytes(message)))
             }
             Kind::Text => text.deserialize_string(self),
             Kind::Bytes => text.deserialize_str(self),
@@ -199,7 +198,7 @@ impl<'de> DeserializeSeed<'de> for One {
     }
 }
 
-impl Visitor<'_> for One {
+impl Visitor<'_> for ValueSeed {
     type Value = Option<Value>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -24,8 +24,8 @@ impl Readiness {
     pub(super) async fn problem(&self, gateway: &Gateway, threads: &Reactors) -> String {
         let (this, gateway) = (self.clone(), gateway.clone());
         let check = Box::pin(async move { this.check(&gateway) });
-        // `contain` catches a panic, and `Serving` cancels the task when it is dropped.
-        let mut serving = super::Serving(spawn_on(threads.next_handle(), contain(check)));
+        // `contain` catches a panic, and `AbortOnDrop` cancels the task when it is dropped.
+        let mut serving = super::AbortOnDrop(spawn_on(threads.next_handle(), contain(check)));
         match (&mut serving.0).await {
             Ok(checked) => checked.unwrap_or_else(|panicked| panicked.to_string()),
             Err(_) => "the node is stopping".to_owned(),

@@ -12,7 +12,7 @@ use prost_reflect::{
 use serde::de::DeserializeSeed as _;
 use serde_json::{Deserializer, Serializer};
 
-use super::read::Reading;
+use super::read::MessageSeed;
 use super::write::append;
 
 /// Requests: service, method and text.
@@ -111,7 +111,7 @@ fn compare(service: &str, name: &str, text: &str, is_request: bool) {
     let options = DeserializeOptions::new().deny_unknown_fields(false);
     let mut input = Deserializer::from_str(text);
     let expected = DynamicMessage::deserialize_with_options(descriptor, &mut input, &options);
-    let read = Reading(own).deserialize(&mut Deserializer::from_str(text));
+    let read = MessageSeed(own).deserialize(&mut Deserializer::from_str(text));
     let (expected, read) = match (expected, read) {
         (Ok(expected), Ok(read)) => (expected, read),
         (expected, read) => {
@@ -156,7 +156,7 @@ fn transactions_in_transactions_are_read_up_to_the_depth_that_a_text_may_have() 
     }
     // Reflection has the same limit, 127 levels, but takes too much of a test's stack there.
     let txn = METHODS.iter().find(|method| method.name == "Txn").unwrap().request;
-    let read = |depth| Reading(txn).deserialize(&mut Deserializer::from_str(&nested(depth)));
+    let read = |depth| MessageSeed(txn).deserialize(&mut Deserializer::from_str(&nested(depth)));
     assert!(read(42).is_ok());
     for depth in [43, 10_000] {
         let refusal = read(depth).unwrap_err().to_string();

@@ -10,8 +10,7 @@
 //!
 //! A *part* is a group of events encoded at one time. If the client allows *fragments* (etcd's way
 //! to divide a watch response), each part is a message of its own. An event's *previous version* is
-//! etcd's `prev_kv`, and `previous` says whether the client wants it. A `Reader` fetches such
-//! versions from a replica.
+//! etcd's `prev_kv`, and `previous` says whether the client wants it.
 
 use std::ops::Range;
 
@@ -27,9 +26,9 @@ use prost::Message;
 use tokio::sync::oneshot;
 
 use super::WORKING_BYTES;
-use super::layout::{Layout, Measure, PART_BYTES, Source, split};
-use super::reader::Reader;
-use crate::call::{Failure, RequestContext, Service};
+use super::layout::{PART_BYTES, PartSource, ResponseLayout, SizeAndHash, split};
+use super::reader::PinnedReader;
+use crate::call::{RequestContext, RequestError, Service};
 use crate::key_value;
 
 /// Number of the field `WatchResponse.events`.
@@ -57,21 +56,19 @@ impl Service {
         header: Header,
         mut response: WatchResponse,
         fragment_bytes: Option<usize>,
-    ) -> Result<LongMessages, Failure> {
+    ) -> Result<LongMessages, RequestError> {
         // The watch is authorized for these keys, and outlives the token that it was opened with.
         context.call.identity = Identity::system();
-        let reader = Reader::new(&self, &context, header, false);
+        let reader = PinnedReader::new(&self, &context, header, false);
         // Waits for a reservation in the node's memory budget for responses.
         let held =
             self.gateway.hold_answer(&context.keyspace, WORKING_BYTES, reader.deadline()).await?;
         let events = std::mem::take(&mut response.events);
-        // A `Source` says how the second pass obtains a part, and a `Measure` has its length and
-        // hash.
         let part_bytes = part_bytes(&response, fragment_bytes);
         let mut parts = Vec::new();
         for events in events.chunk_by(is_same_revision) {
             for (part, measure) in split(measure(&reader, events).await?.into_iter(), part_bytes) {
-                parts.push((Source::Events(events[part].to_vec()), measure));
+                parts.push((PartSource::Events(events[part].to_vec()), measure));
             }
         }
         Ok(messages(&response, parts, fragment_bytes.is_some())?.send(reader, held))
@@ -90,7 +87,7 @@ impl Service {
         revisions: Vec<RevisionEvents>,
         previous: bool,
         fragment_bytes: Option<usize>,
-    ) -> Result<LongMessages, Failure> {
+    ) -> Result<LongMessages, RequestError> {
         let plan = self.plan_runs(context, header, response, revisions, previous, fragment_bytes);
         let (mut sender, planned) = oneshot::channel();
         spawn(contain(Box::pin(async move {
@@ -110,9 +107,9 @@ impl Service {
         revisions: Vec<RevisionEvents>,
         previous: bool,
         fragment_bytes: Option<usize>,
-    ) -> Result<LongMessages, Failure> {
+    ) -> Result<LongMessages, RequestError> {
         context.call.identity = Identity::system();
-        let reader = Reader::new(&self, &context, header, false);
+        let reader = PinnedReader::new(&self, &context, header, false);
         let permit = self.gateway.bulk_watch_permit(&context.keyspace).await;
         let working_bytes = if previous { WORKING_BYTES } else { PART_BYTES };
         let held =
@@ -124,8 +121,10 @@ impl Service {
                 let chunk = slice(&revision.events, first..first + UNPACKED_KEYS_MAX);
                 let measures = measure_packed(&reader, chunk.clone(), previous).await?;
                 for (part, measure) in split(measures.into_iter(), part_bytes) {
-                    parts
-                        .push((Source::Packed { changes: slice(&chunk, part), previous }, measure));
+                    parts.push((
+                        PartSource::Packed { changes: slice(&chunk, part), previous },
+                        measure,
+                    ));
                 }
             }
         }
@@ -148,14 +147,14 @@ fn slice(changes: &[Change], mut positions: Range<usize>) -> Vec<Change> {
 }
 
 async fn measure_packed(
-    reader: &Reader,
+    reader: &PinnedReader,
     changes: Vec<Change>,
     previous: bool,
-) -> Result<Vec<Measure>, Failure> {
+) -> Result<Vec<SizeAndHash>, RequestError> {
     if previous {
         return measure(reader, &unpacked(&changes)).await;
     }
-    let of_event = |event| Measure::of(WATCH_EVENTS, &event);
+    let of_event = |event| SizeAndHash::of(WATCH_EVENTS, &event);
     let of_all = move || unpacked(&changes).into_iter().map(of_event).collect();
     Ok(reader.gateway().in_background(of_all).await?)
 }
@@ -175,12 +174,12 @@ fn part_bytes(response: &WatchResponse, fragment_bytes: Option<usize>) -> usize 
 /// Returns `response` with the events of `parts`: in one message, or in a fragment for each.
 fn messages(
     response: &WatchResponse,
-    mut parts: Vec<(Source, Measure)>,
+    mut parts: Vec<(PartSource, SizeAndHash)>,
     is_fragmented: bool,
-) -> Result<Layout, Failure> {
+) -> Result<ResponseLayout, RequestError> {
     let fragment = WatchResponse { fragment: true, ..response.clone() };
     let last = parts.split_off(if is_fragmented { parts.len().saturating_sub(1) } else { 0 });
-    let mut layout = Layout::default();
+    let mut layout = ResponseLayout::default();
     for part in parts {
         layout.append(message(&fragment, vec![part])?);
     }
@@ -191,9 +190,9 @@ fn messages(
 /// Adds the missing previous versions to events of one revision. As in etcd, a version that has
 /// been compacted stays missing.
 pub(super) async fn with_previous(
-    reader: &Reader,
+    reader: &PinnedReader,
     mut events: Vec<Event>,
-) -> Result<Vec<Event>, Failure> {
+) -> Result<Vec<Event>, RequestError> {
     let before = events.first().map_or(0, revision_of) - 1;
     let lacking: Vec<_> = events.iter_mut().filter(|event| lacks_previous(event)).collect();
     let keys: Vec<_> = lacking.iter().flat_map(|one| &one.kv).map(|kv| kv.key.clone()).collect();
@@ -209,7 +208,10 @@ pub(super) async fn with_previous(
 
 /// Measures the events of one revision. The sizes of their previous versions are unknown, so the
 /// number of events in a read adapts to those before them.
-async fn measure(reader: &Reader, events: &[Event]) -> Result<Vec<Measure>, Failure> {
+async fn measure(
+    reader: &PinnedReader,
+    events: &[Event],
+) -> Result<Vec<SizeAndHash>, RequestError> {
     let count_max = reader.gateway().limits().transaction_operations_max;
     let mut measures = Vec::with_capacity(events.len());
     let mut count = 1;
@@ -219,7 +221,7 @@ async fn measure(reader: &Reader, events: &[Event]) -> Result<Vec<Measure>, Fail
             Ok(batch) => {
                 let bytes = batch.iter().map(Event::encoded_len).sum::<usize>();
                 count = (count * PART_BYTES / bytes.max(1)).clamp(1, count_max.min(2 * count));
-                measures.extend(batch.iter().map(|event| Measure::of(WATCH_EVENTS, event)));
+                measures.extend(batch.iter().map(|event| SizeAndHash::of(WATCH_EVENTS, event)));
             }
             Err(failure) if failure.is_result_too_large() && count > 1 => count = 1,
             Err(failure) => return Err(failure),
@@ -228,8 +230,11 @@ async fn measure(reader: &Reader, events: &[Event]) -> Result<Vec<Measure>, Fail
     Ok(measures)
 }
 
-fn message(head: &WatchResponse, parts: Vec<(Source, Measure)>) -> Result<Layout, Failure> {
-    let mut layout = Layout::of(head);
+fn message(
+    head: &WatchResponse,
+    parts: Vec<(PartSource, SizeAndHash)>,
+) -> Result<ResponseLayout, RequestError> {
+    let mut layout = ResponseLayout::of(head);
     for (source, measure) in parts {
         layout.defer(WATCH_EVENTS, source, measure);
     }

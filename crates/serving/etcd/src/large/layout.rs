@@ -4,7 +4,7 @@
 //! A protobuf message is a sequence of fields, and each item of a list is a field of its own. So
 //! parts can be encoded separately, once the lengths of the messages around them are known. The
 //! first pass over the data builds the layout. A *deferred* part stores only how to read its items
-//! again, and their [`Measure`], with which the second pass verifies that it got the same ones.
+//! again, and their [`SizeAndHash`], with which the second pass verifies that it got the same ones.
 
 use std::ops::Range;
 
@@ -21,8 +21,8 @@ use tonic::Status;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::events::{unpacked, with_previous};
-use super::reader::{Reader, history_changed};
-use crate::call::Failure;
+use super::reader::{PinnedReader, history_changed};
+use crate::call::RequestError;
 use crate::key_value;
 
 /// Largest part with more than one item.
@@ -32,7 +32,7 @@ const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
 
 /// Consecutive fields of a message, or whole gRPC messages.
 #[derive(Default)]
-pub(super) struct Layout {
+pub(super) struct ResponseLayout {
     parts: Vec<Part>,
     bytes: usize,
 }
@@ -42,8 +42,8 @@ enum Part {
     /// Items of the list with the number `field`.
     Deferred {
         field: u32,
-        source: Source,
-        measure: Measure,
+        source: PartSource,
+        measure: SizeAndHash,
     },
     /// The reservation of earlier parts in the node's memory budget. It is released when they have
     /// been sent.
@@ -53,7 +53,7 @@ enum Part {
 }
 
 /// The way to obtain the items of a part.
-pub(super) enum Source {
+pub(super) enum PartSource {
     /// Reading an interval of keys from the store again.
     Range(EtcdRange),
     /// Looking up keys.
@@ -71,30 +71,30 @@ pub(super) enum Source {
 
 /// The encoded length of items, and a hash of their keys and revisions.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Measure {
+pub(super) struct SizeAndHash {
     pub bytes: usize,
     hash: u64,
 }
 
 /// An item of a list in a response.
-pub(super) trait Item: Message + Sized {
+pub(super) trait ListItem: Message + Sized {
     /// The version of a key that the item is about.
     fn version(&self) -> Option<&KeyValue>;
 }
 
-impl Item for KeyValue {
+impl ListItem for KeyValue {
     fn version(&self) -> Option<&KeyValue> {
         Some(self)
     }
 }
 
-impl Item for Event {
+impl ListItem for Event {
     fn version(&self) -> Option<&KeyValue> {
         self.kv.as_ref()
     }
 }
 
-impl Layout {
+impl ResponseLayout {
     /// Returns the fields that are set in `message`.
     pub fn of(message: &impl Message) -> Self {
         Self::encoded(message.encode_to_vec().into())
@@ -110,13 +110,13 @@ impl Layout {
     }
 
     /// Appends measured items of the list `field`, and yields to other tasks.
-    pub async fn encode(&mut self, field: u32, items: &[KeyValue], measure: Measure) {
+    pub async fn encode(&mut self, field: u32, items: &[KeyValue], measure: SizeAndHash) {
         self.append(Self::encoded(measure.encode(field, items)));
         holdfast_runtime::yield_now().await;
     }
 
     /// Appends items of the list `field` that are obtained when they are sent.
-    pub fn defer(&mut self, field: u32, source: Source, measure: Measure) {
+    pub fn defer(&mut self, field: u32, source: PartSource, measure: SizeAndHash) {
         self.bytes += measure.bytes;
         self.parts.push(Part::Deferred { field, source, measure });
     }
@@ -135,18 +135,18 @@ impl Layout {
     }
 
     /// Turns a message into a gRPC message: a compression flag, the length, and the fields.
-    pub fn framed(self) -> Result<Self, Failure> {
+    pub fn framed(self) -> Result<Self, RequestError> {
         self.check_size()?;
         let prefix = [[0].as_slice(), &(self.bytes as u32).to_be_bytes()].concat();
         Ok(self.after(prefix))
     }
 
     /// Rejects fields that do not fit into a gRPC message.
-    pub fn check_size(&self) -> Result<(), Failure> {
+    pub fn check_size(&self) -> Result<(), RequestError> {
         if self.bytes <= MESSAGE_BYTES_MAX {
             return Ok(());
         }
-        Err(Failure::Api(ApiError::Invalid(format!(
+        Err(RequestError::Api(ApiError::Invalid(format!(
             "response of at least {} bytes exceeds the limit of {MESSAGE_BYTES_MAX} bytes; request \
              fewer keys",
             self.bytes
@@ -154,21 +154,21 @@ impl Layout {
     }
 
     /// Returns the second pass, which produces each part when the transport asks for it.
-    pub fn send(self, reader: Reader, held: HeldReservation) -> LongMessages {
+    pub fn send(self, reader: PinnedReader, held: HeldReservation) -> LongMessages {
         self.send_with_permit(reader, held, ())
     }
 
-    /// As [`Layout::send`], and keeps `permit` until the messages are sent or dropped.
+    /// As [`ResponseLayout::send`], and keeps `permit` until the messages are sent or dropped.
     pub fn send_with_permit(
         self,
-        reader: Reader,
+        reader: PinnedReader,
         held: HeldReservation,
         permit: impl Send + 'static,
     ) -> LongMessages {
         let state = (self.parts.into_iter(), reader, permit);
         let parts = stream::unfold(state, |(mut parts, reader, permit)| async move {
             let encoded = parts.next()?.encode(&reader).await;
-            let encoded = encoded.map_err(|failure| Status::from(reader.reported(failure)));
+            let encoded = encoded.map_err(|failure| Status::from(reader.client_error(failure)));
             Some((encoded, (parts, reader, permit)))
         });
         LongMessages::new(parts.boxed(), held)
@@ -182,28 +182,28 @@ impl Layout {
 }
 
 impl Part {
-    async fn encode(self, reader: &Reader) -> Result<Bytes, Failure> {
+    async fn encode(self, reader: &PinnedReader) -> Result<Bytes, RequestError> {
         let (field, source, measure) = match self {
             Self::Encoded(encoded) => return Ok(encoded),
             Self::Memory { .. } => return Ok(Bytes::new()),
             Self::Deferred { field, source, measure } => (field, source, measure),
         };
         let entries = match source {
-            Source::Range(range) => reader.page(range).await?.entries,
-            Source::Keys { keys, revision } => {
+            PartSource::Range(range) => reader.page(range).await?.entries,
+            PartSource::Keys { keys, revision } => {
                 reader.look_up(&keys, revision).await?.into_iter().flatten().collect()
             }
-            Source::Entries(entries) => entries,
-            Source::Packed { changes, previous: false } => {
+            PartSource::Entries(entries) => entries,
+            PartSource::Packed { changes, previous: false } => {
                 let encode = move || measure.encode_checked(field, &unpacked(&changes));
                 return reader.gateway().in_background(encode).await?;
             }
-            Source::Packed { changes, previous: true } => {
+            PartSource::Packed { changes, previous: true } => {
                 let events = with_previous(reader, unpacked(&changes)).await?;
                 let encode = move || measure.encode_checked(field, &events);
                 return reader.gateway().in_background(encode).await?;
             }
-            Source::Events(events) => {
+            PartSource::Events(events) => {
                 return measure.encode_checked(field, &with_previous(reader, events).await?);
             }
         };
@@ -211,14 +211,14 @@ impl Part {
     }
 }
 
-impl Measure {
-    pub fn of(field: u32, item: &impl Item) -> Self {
+impl SizeAndHash {
+    pub fn of(field: u32, item: &impl ListItem) -> Self {
         let hash = |kv: &KeyValue| xxh3_64_with_seed(&kv.key, kv.mod_revision.cast_unsigned());
         Self { bytes: message::encoded_len(field, item), hash: item.version().map_or(0, hash) }
     }
 
     /// Encodes the items that were measured.
-    pub fn encode(self, field: u32, items: &[impl Item]) -> Bytes {
+    pub fn encode(self, field: u32, items: &[impl ListItem]) -> Bytes {
         let mut encoded = Vec::with_capacity(self.bytes);
         message::encode_repeated(field, items, &mut encoded);
         assert_eq!(encoded.len(), self.bytes, "a part has the length that its message announces");
@@ -226,7 +226,7 @@ impl Measure {
     }
 
     /// Encodes items that were read again, unless they differ from those that were measured.
-    fn encode_checked(self, field: u32, items: &[impl Item]) -> Result<Bytes, Failure> {
+    fn encode_checked(self, field: u32, items: &[impl ListItem]) -> Result<Bytes, RequestError> {
         let found = items.iter().map(|item| Self::of(field, item)).fold(Self::default(), Self::and);
         if found == self { Ok(self.encode(field, items)) } else { Err(history_changed()) }
     }
@@ -239,10 +239,10 @@ impl Measure {
 /// Groups items into parts that have one item or at most `bytes_max`. Returns the indexes of the
 /// items in each part, and their measure.
 pub(super) fn split(
-    items: impl Iterator<Item = Measure>,
+    items: impl Iterator<Item = SizeAndHash>,
     bytes_max: usize,
-) -> Vec<(Range<usize>, Measure)> {
-    let mut parts: Vec<(Range<usize>, Measure)> = Vec::new();
+) -> Vec<(Range<usize>, SizeAndHash)> {
+    let mut parts: Vec<(Range<usize>, SizeAndHash)> = Vec::new();
     for (index, item) in items.enumerate() {
         match parts.last_mut() {
             Some((indexes, part)) if part.bytes + item.bytes <= bytes_max => {

@@ -14,10 +14,8 @@
 //! As in etcd, a *range* here is a read of an interval. A transaction first runs as a [`skeleton`],
 //! a copy that returns no entries. The passes then read those at the revision at which it ran.
 //!
-//! The `hold_*` methods of the gateway, which routes requests to replicas, reserve memory in the
-//! node's budget for responses, and `held` is such a reservation. A `Form` is the type of message
-//! in which the client expects the result, and its `frame` wraps a layout in that message. A `Scan`
-//! divides a range into reads, and a `Page` is the result of one.
+//! The gateway, which routes requests to replicas, has a memory budget for responses. Each large
+//! response reserves its memory there.
 //!
 //! Invariants:
 //! * A response waits for memory only while it holds none.
@@ -40,12 +38,12 @@ use holdfast_model::limits::REQUEST_BYTES_MAX;
 use holdfast_wire::etcd::etcdserverpb::RangeResponse;
 use tonic::Response;
 
-use crate::call::{Failure, RequestContext, Service};
+use crate::call::{RequestContext, RequestError, Service};
 use crate::key_value;
-use crate::kv::{only, with_reservation};
-pub(crate) use plan::Form;
-use plan::{Executed, Planner, Stop, in_parts};
-use reader::{Page, Reader, Scan, is_in_key_order};
+use crate::kv::{single_range_txn, with_reservation};
+pub(crate) use plan::ResponseKind;
+use plan::{ExecutedSkeleton, PlanError, Planner, encode_in_parts};
+use reader::{Page, PagedScan, PinnedReader, is_in_key_order};
 
 /// Size of the first read of a range that may be large: nearly all that one read may return.
 const FIRST_PAGE_BYTES: u64 = REQUEST_BYTES_MAX as u64 - (1 << 20);
@@ -60,9 +58,9 @@ const RESTARTS_MAX: usize = 2;
 /// A response of type `T`.
 pub(crate) enum Reply<T> {
     /// It is in memory, which is reserved if the response is not small.
-    Whole(T, Option<HeldReservation>),
+    InMemory(T, Option<HeldReservation>),
     /// It is read while it is sent.
-    Long(LongMessages),
+    Streamed(LongMessages),
 }
 
 impl<T> Reply<T> {
@@ -72,8 +70,8 @@ impl<T> Reply<T> {
         T: Default,
     {
         match self {
-            Self::Whole(message, held) => with_reservation((convert(message), held)),
-            Self::Long(message) => {
+            Self::InMemory(message, held) => with_reservation((convert(message), held)),
+            Self::Streamed(message) => {
                 let mut response = Response::new(convert(T::default()));
                 // Tells the transport to send `message` as the body.
                 Splice::replace(&mut response, message);
@@ -98,15 +96,14 @@ impl Service {
         context: &RequestContext,
         range: &EtcdRange,
         read: &ReadOptions,
-        form: Form,
-    ) -> Result<Option<Reply<RangeResponse>>, Failure> {
-        let scan = Scan::of(range, None);
-        // `only` wraps the read in a transaction.
-        let first = only(scan.request(FIRST_PAGE_BYTES));
+        response_kind: ResponseKind,
+    ) -> Result<Option<Reply<RangeResponse>>, RequestError> {
+        let scan = PagedScan::of(range, None);
+        let first = single_range_txn(scan.request(FIRST_PAGE_BYTES));
         let (read_at, outcome) = self.run(context, first, Some(read.clone())).await?;
         let first = Page::of(outcome)?;
-        let reader = || Reader::new(self, context, read_at, false);
-        let header = Some(self.builder(context).header(&read_at));
+        let reader = || PinnedReader::new(self, context, read_at, false);
+        let header = Some(self.response_builder(context).header(&read_at));
         if scan.ends_with(&first) {
             let mut entries = first.entries;
             let bytes = entries.iter().map(Entry::weight).sum();
@@ -118,7 +115,10 @@ impl Service {
             let count = if more { reader().count(range).await? } else { entries.len() as i64 };
             let kvs = entries.into_iter().map(key_value).collect();
             let response = RangeResponse { header, kvs, more, count };
-            return self.range_reply(context, read_at, response, held, form).await.map(Some);
+            return self
+                .range_reply(context, read_at, response, held, response_kind)
+                .await
+                .map(Some);
         }
         let held = self
             .gateway
@@ -129,7 +129,7 @@ impl Service {
         let count = reader.count(range).await?;
         let counted = RangeResponse { header, count, ..RangeResponse::default() };
         let layout = Box::pin(Planner::new(&reader).range(range, &counted, Some(first))).await?;
-        Ok(Some(Reply::Long(form.frame(layout)?.send(reader, held))))
+        Ok(Some(Reply::Streamed(response_kind.frame(layout)?.send(reader, held))))
     }
 
     /// Returns the reply for a range that is in memory. `held` is `None` if it is small.
@@ -139,11 +139,11 @@ impl Service {
         read_at: Header,
         response: RangeResponse,
         held: Option<HeldReservation>,
-        form: Form,
-    ) -> Result<Reply<RangeResponse>, Failure> {
-        let Some(held) = held else { return Ok(Reply::Whole(response, None)) };
-        let layout = form.frame(Box::pin(in_parts(response)).await)?;
-        Ok(Reply::Long(layout.send(Reader::new(self, context, read_at, false), held)))
+        response_kind: ResponseKind,
+    ) -> Result<Reply<RangeResponse>, RequestError> {
+        let Some(held) = held else { return Ok(Reply::InMemory(response, None)) };
+        let layout = response_kind.frame(Box::pin(encode_in_parts(response)).await)?;
+        Ok(Reply::Streamed(layout.send(PinnedReader::new(self, context, read_at, false), held)))
     }
 
     /// Executes a transaction whose response did not fit into one read, or into the free memory.
@@ -153,31 +153,32 @@ impl Service {
         context: &RequestContext,
         txn: &EtcdTxn,
         reads: Option<ReadOptions>,
-        form: Form,
-    ) -> Result<Reply<T>, Failure> {
+        response_kind: ResponseKind,
+    ) -> Result<Reply<T>, RequestError> {
         let skeleton = skeleton::of(txn);
         let mut restarts = 0;
         loop {
-            let context = if reads.is_some() { self.renewed(context) } else { context.clone() };
+            let context =
+                if reads.is_some() { self.with_renewed_deadline(context) } else { context.clone() };
             let held = self
                 .gateway
                 .hold_answer(&context.keyspace, WORKING_BYTES, context.call.deadline)
                 .await?;
             let (header, outcome) = self.run(&context, skeleton.clone(), reads.clone()).await?;
-            let reader = Reader::new(self, &context, header, outcome.changed);
-            let response = self.builder(&context).txn(&header, outcome);
-            let executed = Executed { txn, skeleton: &skeleton, response: &response };
-            let planned = self.plan(&reader, executed, form, held).await;
-            match planned.map_err(|failure| reader.reported(failure)) {
+            let reader = PinnedReader::new(self, &context, header, outcome.changed);
+            let response = self.response_builder(&context).txn(&header, outcome);
+            let executed = ExecutedSkeleton { txn, skeleton: &skeleton, response: &response };
+            let planned = self.plan(&reader, executed, response_kind, held).await;
+            match planned.map_err(|failure| reader.client_error(failure)) {
                 Err(failure) if failure.is_compacted() && restarts < RESTARTS_MAX => restarts += 1,
-                planned => return planned.map(Reply::Long),
+                planned => return planned.map(Reply::Streamed),
             }
         }
     }
 
     /// Returns the context for a read that starts again. Its first pass may have outlasted the
     /// default deadline, and the transport enforces a deadline that the client has set.
-    pub(crate) fn renewed(&self, context: &RequestContext) -> RequestContext {
+    pub(crate) fn with_renewed_deadline(&self, context: &RequestContext) -> RequestContext {
         let mut context = context.clone();
         if context.call.deadline.has_passed() {
             context.call.deadline = self.default_deadline();
@@ -189,23 +190,23 @@ impl Service {
     /// response may have, and makes the pass again.
     async fn plan(
         &self,
-        reader: &Reader,
-        executed: Executed<'_>,
-        form: Form,
+        reader: &PinnedReader,
+        executed: ExecutedSkeleton<'_>,
+        response_kind: ResponseKind,
         held: HeldReservation,
-    ) -> Result<LongMessages, Failure> {
-        match Planner::new(reader).response(executed, form).await {
-            Err(Stop::SortMemory { .. }) => drop(held),
+    ) -> Result<LongMessages, RequestError> {
+        match Planner::new(reader).response(executed, response_kind).await {
+            Err(PlanError::SortMemory { .. }) => drop(held),
             layout => return Ok(layout?.send(reader.clone(), held)),
         }
         let reservation = self.gateway.answer_room(reader.keyspace(), reader.deadline()).await?;
         let mut planner = Planner::with_sort_memory(reader, reservation.bytes());
-        let layout = planner.response(executed, form).await?;
+        let layout = planner.response(executed, response_kind).await?;
         Ok(layout.send(reader.clone(), reservation.keep(planner.sort_bytes() + WORKING_BYTES)))
     }
 }
 
-impl Failure {
+impl RequestError {
     /// Whether the request was rejected, and changed nothing, because of the size of its response.
     pub(crate) fn is_result_too_large(&self) -> bool {
         matches!(self, Self::Api(error) if error.is_result_too_large())

@@ -3,8 +3,6 @@
 //! A first pass measures the response, and a second pass sends it. All reads are pinned to the
 //! revision that the request has seen, so both passes get the same entries. As in etcd, a *range*
 //! is a read of an interval, except in `Header.range`, which is the keyspace's shard.
-//!
-//! `only` wraps a range in a transaction with one step. `Failure` is an error for the etcd client.
 
 use std::time::Duration;
 
@@ -14,15 +12,15 @@ use holdfast_kv::command::{EtcdOperation, EtcdRange, EtcdSort, EtcdTxn};
 use holdfast_kv::{Entry, EtcdOutcome, EtcdResult};
 use holdfast_runtime::Deadline;
 
-use crate::call::{Failure, RequestContext, Service, read_options, unexpected};
-use crate::kv::only;
+use crate::call::{RequestContext, RequestError, Service, read_options, unexpected};
+use crate::kv::single_range_txn;
 
 /// Size of a page of the first pass, without its last entry.
 const PAGE_BYTES: u64 = 2 << 20;
 
 /// Reads the state that a request has seen, from any replica that has reached it.
 #[derive(Clone)]
-pub(super) struct Reader {
+pub(super) struct PinnedReader {
     service: Service,
     context: RequestContext,
     /// The header of the response.
@@ -41,7 +39,7 @@ pub(super) struct Page {
 }
 
 /// The entries that a range has before it is sorted and truncated, in pages in key order.
-pub(super) struct Scan<'a> {
+pub(super) struct PagedScan<'a> {
     range: &'a EtcdRange,
     /// The first page, if it was read already.
     first: Option<Page>,
@@ -51,7 +49,7 @@ pub(super) struct Scan<'a> {
     wanted: Option<usize>,
 }
 
-impl Reader {
+impl PinnedReader {
     pub fn new(
         service: &Service,
         context: &RequestContext,
@@ -78,7 +76,7 @@ impl Reader {
 
     /// Returns a failure as the client must see it. If the request has written, that is an unknown
     /// outcome, because any other error would imply that nothing changed.
-    pub fn reported(&self, failure: Failure) -> Failure {
+    pub fn client_error(&self, failure: RequestError) -> RequestError {
         if !self.has_changed {
             return failure;
         }
@@ -87,14 +85,14 @@ impl Reader {
     }
 
     /// Returns the number of keys in a range, before its filters and limit.
-    pub async fn count(&self, range: &EtcdRange) -> Result<i64, Failure> {
+    pub async fn count(&self, range: &EtcdRange) -> Result<i64, RequestError> {
         let page = self.page(EtcdRange { count_only: true, ..range.clone() }).await?;
         Ok(page.count.cast_signed())
     }
 
     /// Reads a range with a single read.
-    pub async fn page(&self, range: EtcdRange) -> Result<Page, Failure> {
-        Page::of(self.run(only(self.pinned(range))).await?)
+    pub async fn page(&self, range: EtcdRange) -> Result<Page, RequestError> {
+        Page::of(self.run(single_range_txn(self.pinned(range))).await?)
     }
 
     /// Returns the entry that each key has at `revision`.
@@ -102,7 +100,7 @@ impl Reader {
         &self,
         keys: &[Bytes],
         revision: i64,
-    ) -> Result<Vec<Option<Entry>>, Failure> {
+    ) -> Result<Vec<Option<Entry>>, RequestError> {
         let step = |key: &Bytes| {
             let range = EtcdRange { key: key.clone(), revision, ..EtcdRange::default() };
             EtcdOperation::Range(self.pinned(range)).into()
@@ -123,7 +121,7 @@ impl Reader {
         EtcdRange { revision: if range.revision > 0 { range.revision } else { before }, ..range }
     }
 
-    async fn run(&self, txn: EtcdTxn) -> Result<EtcdOutcome, Failure> {
+    async fn run(&self, txn: EtcdTxn) -> Result<EtcdOutcome, RequestError> {
         let mut context = self.context.clone();
         context.call.deadline = self.deadline();
         let Header { range, revision, .. } = self.header;
@@ -139,11 +137,11 @@ impl Reader {
 
 impl Page {
     /// Converts the outcome of a transaction whose only step is a range.
-    pub fn of(mut outcome: EtcdOutcome) -> Result<Self, Failure> {
+    pub fn of(mut outcome: EtcdOutcome) -> Result<Self, RequestError> {
         Self::of_result(outcome.results.pop())
     }
 
-    fn of_result(result: Option<EtcdResult>) -> Result<Self, Failure> {
+    fn of_result(result: Option<EtcdResult>) -> Result<Self, RequestError> {
         match result {
             Some(EtcdResult::Range { entries, more, count, .. }) => {
                 Ok(Self { entries, more, count })
@@ -153,7 +151,7 @@ impl Page {
     }
 }
 
-impl<'a> Scan<'a> {
+impl<'a> PagedScan<'a> {
     pub fn of(range: &'a EtcdRange, first: Option<Page>) -> Self {
         let ends_early = is_in_key_order(range) || range.comes_sorted() && !range.is_filtered();
         let wanted = limit_of(range).filter(|_| ends_early).map(|limit| limit.saturating_add(1));
@@ -181,7 +179,10 @@ impl<'a> Scan<'a> {
     }
 
     /// Returns the entries of the next page that pass the filters.
-    pub async fn next(&mut self, reader: &Reader) -> Result<Option<Vec<Entry>>, Failure> {
+    pub async fn next(
+        &mut self,
+        reader: &PinnedReader,
+    ) -> Result<Option<Vec<Entry>>, RequestError> {
         let mut page = match self.first.take() {
             Some(first) => first,
             None if self.next.is_none() => return Ok(None),
@@ -213,6 +214,6 @@ pub(super) fn successor(key: &[u8]) -> Bytes {
 }
 
 /// Returns the error for two reads of one revision that disagree. Clients retry after it.
-pub(super) fn history_changed() -> Failure {
+pub(super) fn history_changed() -> RequestError {
     ApiError::NotReady("the keyspace's history changed while the response was read".into()).into()
 }

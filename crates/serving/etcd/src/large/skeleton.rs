@@ -15,7 +15,7 @@ use super::reader::successor;
 
 /// Written keys, as intervals that do not overlap: the start, and the end if there is one.
 #[derive(Default)]
-struct Written(BTreeMap<Bytes, Option<Bytes>>);
+struct WrittenKeys(BTreeMap<Bytes, Option<Bytes>>);
 
 /// Returns the skeleton of `txn`.
 pub(super) fn of(txn: &EtcdTxn) -> EtcdTxn {
@@ -26,18 +26,18 @@ pub(super) fn of(txn: &EtcdTxn) -> EtcdTxn {
 
 /// Strips both branches, and returns the keys that either of them writes. `earlier` has the writes
 /// of the enclosing transactions so far.
-fn strip(txn: &mut EtcdTxn, earlier: &[&Written]) -> Written {
+fn strip(txn: &mut EtcdTxn, earlier: &[&WrittenKeys]) -> WrittenKeys {
     let mut written = strip_steps(&mut txn.success, earlier);
     written.extend(strip_steps(&mut txn.failure, earlier));
     written
 }
 
-fn strip_steps(steps: &mut [EtcdStep], earlier: &[&Written]) -> Written {
-    let mut written = Written::default();
+fn strip_steps(steps: &mut [EtcdStep], earlier: &[&WrittenKeys]) -> WrittenKeys {
+    let mut written = WrittenKeys::default();
     for operation in steps.iter_mut().filter_map(|step| step.operation.as_mut()) {
         let is_written = |keys: EtcdKeys| {
             let (start, end) = bounds(keys);
-            let overlaps = |some: &Written| some.overlapping(&start, end.as_ref()).is_some();
+            let overlaps = |some: &WrittenKeys| some.overlapping(&start, end.as_ref()).is_some();
             overlaps(&written) || earlier.iter().copied().any(overlaps)
         };
         match operation {
@@ -69,7 +69,7 @@ fn bounds(keys: EtcdKeys) -> (Bytes, Option<Bytes>) {
     }
 }
 
-impl Written {
+impl WrittenKeys {
     /// Returns the start of the last interval that overlaps the given one.
     fn overlapping(&self, start: &Bytes, end: Option<&Bytes>) -> Option<Bytes> {
         let (first, until) = match end {
@@ -105,7 +105,7 @@ mod tests {
         let all: Vec<_> = (1..5).flat_map(|start| (1..6).map(move |end| start..end)).collect();
         for choice in 0..all.len().pow(3) {
             let parts = [0, 1, 2].map(|at| &all[choice / all.len().pow(at) % all.len()]);
-            let mut written = Written::default();
+            let mut written = WrittenKeys::default();
             for part in parts {
                 written.add((key(part.start), (part.end < 5).then(|| key(part.end))));
             }

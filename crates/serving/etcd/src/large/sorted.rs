@@ -3,9 +3,8 @@
 //! Only the keys and their metadata are sorted in memory, and the second pass looks up the values.
 //! Sorting by value needs the values too.
 //!
-//! The first pass builds the [`Layout`] of the response: its *parts*, which are encoded and sent
-//! one at a time, each with a [`Measure`] (encoded length and hash). A *range* is etcd's read of a
-//! key interval, and `Stop` is the reason why a pass ends early. *Spare* memory is taken from the
+//! The first pass builds the [`ResponseLayout`]: the *parts* of the response, which are encoded and
+//! sent one at a time. A *range* is etcd's read of a key interval. *Spare* memory is taken from the
 //! node's budget for responses without waiting, and only while half of that stays free.
 
 use std::borrow::Borrow;
@@ -16,9 +15,9 @@ use holdfast_kv::Entry;
 use holdfast_kv::command::{EtcdRange, EtcdSort};
 use holdfast_model::limits::ANSWER_BYTES_MAX;
 
-use super::layout::{Layout, Measure, PART_BYTES, Source, split};
-use super::plan::{RANGE_KVS, Stop};
-use super::reader::{Reader, Scan, limit_of};
+use super::layout::{PART_BYTES, PartSource, ResponseLayout, SizeAndHash, split};
+use super::plan::{PlanError, RANGE_KVS};
+use super::reader::{PagedScan, PinnedReader, limit_of};
 use crate::key_value;
 
 /// Sorts the ranges of one response, and accounts for their memory.
@@ -29,10 +28,10 @@ pub(super) struct Sorter {
     used_bytes: usize,
 }
 
-/// An entry, with its value only if that is the sort field, and its measure in the response.
+/// An entry, with its value only if that is the sort field, and its size and hash in the response.
 struct Row {
     entry: Entry,
-    measure: Measure,
+    measure: SizeAndHash,
 }
 
 impl Sorter {
@@ -47,10 +46,10 @@ impl Sorter {
     /// Appends the entries of `range`. Returns whether it exceeds its limit.
     pub async fn append(
         &mut self,
-        layout: &mut Layout,
-        reader: &Reader,
+        layout: &mut ResponseLayout,
+        reader: &PinnedReader,
         range: &EtcdRange,
-    ) -> Result<bool, Stop> {
+    ) -> Result<bool, PlanError> {
         let (mut rows, held) = self.gather(reader, range).await?;
         // Sorts the rows, and truncates them to the limit.
         let more = range.arrange(&mut rows);
@@ -62,10 +61,10 @@ impl Sorter {
             // A part either keeps its complete entries, or only the keys that the second pass reads
             // again.
             let source = if range.keys_only || range.sort() == EtcdSort::Value {
-                Source::Entries(entries.map(|entry| returned(range, entry)).collect())
+                PartSource::Entries(entries.map(|entry| returned(range, entry)).collect())
             } else {
                 let keys = entries.map(|entry| entry.key).collect();
-                Source::Keys { keys, revision: range.revision }
+                PartSource::Keys { keys, revision: range.revision }
             };
             // The part is encoded only when it is sent. `RANGE_KVS` is its protobuf field number.
             layout.defer(RANGE_KVS, source, measure);
@@ -78,12 +77,12 @@ impl Sorter {
     /// Returns the rows that may be within the limit, and the spare memory that they have taken.
     async fn gather(
         &self,
-        reader: &Reader,
+        reader: &PinnedReader,
         range: &EtcdRange,
-    ) -> Result<(Vec<Row>, Vec<HeldReservation>), Stop> {
+    ) -> Result<(Vec<Row>, Vec<HeldReservation>), PlanError> {
         let bytes_max = self.reserved_bytes.unwrap_or(ANSWER_BYTES_MAX);
         let bytes_left = bytes_max - self.used_bytes;
-        let mut scan = Scan::of(range, None);
+        let mut scan = PagedScan::of(range, None);
         let (mut rows, mut bytes) = (Vec::new(), 0);
         let (mut held, mut held_bytes) = (Vec::new(), 0);
         while let Some(entries) = scan.next(reader).await? {
@@ -98,11 +97,11 @@ impl Sorter {
                 bytes = weight(&rows);
             }
             if bytes > bytes_left {
-                return Err(Stop::SortMemory { bytes_max });
+                return Err(PlanError::SortMemory { bytes_max });
             }
             if self.reserved_bytes.is_none() && bytes > held_bytes {
                 let spare = reader.gateway().hold_spare(reader.keyspace(), bytes - held_bytes);
-                held.push(spare.ok_or(Stop::SortMemory { bytes_max })?);
+                held.push(spare.ok_or(PlanError::SortMemory { bytes_max })?);
                 held_bytes = bytes;
             }
         }
@@ -120,7 +119,7 @@ impl Row {
         };
         Self {
             entry: Entry { key, value, ..entry },
-            measure: Measure::of(RANGE_KVS, &key_value(returned(range, entry))),
+            measure: SizeAndHash::of(RANGE_KVS, &key_value(returned(range, entry))),
         }
     }
 }

@@ -32,7 +32,7 @@ pub(super) struct Mark {
 }
 
 /// The part of a keyspace that [`Mark::read`] returns.
-pub(super) struct Page {
+pub(super) struct PageRequest {
     pub keyspace_id: u64,
     pub revision: u64,
     pub prefix: Bytes,
@@ -43,7 +43,7 @@ pub(super) struct Page {
 impl Mark {
     /// Tries to create a mark; `None` if the cluster version has no marks. After any other failure
     /// the outcome can be unknown, and [`Self::read`] finds out.
-    pub(super) async fn keep(gateway: &Gateway, keyspace: &str) -> Option<Self> {
+    pub(super) async fn create(gateway: &Gateway, keyspace: &str) -> Option<Self> {
         let holder = format!("etcd-snapshot-{:016x}", gateway.entropy().u64());
         let request = CutRequest {
             keyspaces: vec![keyspace.to_owned()],
@@ -65,7 +65,7 @@ impl Mark {
     /// Reads keys as they were at a revision that is not older than the mark.
     pub(super) async fn read(
         &self,
-        page: &Page,
+        page: &PageRequest,
         deadline: Deadline,
     ) -> Result<BackupReadResponse, ApiError> {
         let request = BackupReadRequest {

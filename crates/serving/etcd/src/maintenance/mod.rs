@@ -8,8 +8,8 @@
 //! alarms too, but are not stored, and disappear with their cause.
 //!
 //! The `gateway` routes requests to replicas. `context` extracts the caller, deadline and keyspace
-//! of a request, and `context_with_role` also checks the caller's role. `done` counts a result in
-//! the metrics, and converts it for gRPC.
+//! of a request, and `context_with_role` also checks the caller's role. `finish_request` counts a
+//! result in the metrics, and converts it for gRPC.
 
 mod mark;
 mod snapshot;
@@ -37,7 +37,7 @@ use holdfast_wire::v1;
 use tonic::{Request, Response, Status, async_trait};
 
 use crate::EtcdError;
-use crate::call::{Failure, RequestContext, Service, unexpected};
+use crate::call::{RequestContext, RequestError, Service, unexpected};
 
 /// Maximum number of attempts at a hash of the whole state. Each reads everything, and fails if
 /// entries are applied meanwhile.
@@ -59,7 +59,7 @@ impl maintenance_server::Maintenance for Service {
         let started = self.gateway.now();
         let context = self.context(&request)?;
         let result = self.alarms(&context, request.get_ref()).await;
-        self.done(Operation::Cluster, None, started, result)
+        self.finish_request(Operation::Cluster, None, started, result)
     }
 
     async fn status(
@@ -69,7 +69,7 @@ impl maintenance_server::Maintenance for Service {
         let started = self.gateway.now();
         let context = self.context_with_role(RequiredRole::User, &request).await?;
         let result = self.own_status(&context).await;
-        self.done(Operation::Cluster, None, started, result)
+        self.finish_request(Operation::Cluster, None, started, result)
     }
 
     async fn defragment(
@@ -77,9 +77,12 @@ impl maintenance_server::Maintenance for Service {
         request: Request<DefragmentRequest>,
     ) -> Result<Response<DefragmentResponse>, Status> {
         let mut context = self.context_with_role(RequiredRole::Administrator, &request).await?;
-        let time = timeout(request.metadata()).map_err(Failure::from)?;
+        let time = timeout(request.metadata()).map_err(RequestError::from)?;
         context.call.deadline = Deadline::after(time.unwrap_or(DEFRAGMENT_MAX).min(DEFRAGMENT_MAX));
-        self.gateway.defragment(&context.call, &context.keyspace).await.map_err(Failure::from)?;
+        self.gateway
+            .defragment(&context.call, &context.keyspace)
+            .await
+            .map_err(RequestError::from)?;
         Ok(Response::new(DefragmentResponse::default()))
     }
 
@@ -87,7 +90,7 @@ impl maintenance_server::Maintenance for Service {
         let started = self.gateway.now();
         let context = self.context_with_role(RequiredRole::Administrator, &request).await?;
         let result = self.state_hash(&context).await;
-        self.done(Operation::Cluster, None, started, result)
+        self.finish_request(Operation::Cluster, None, started, result)
     }
 
     async fn hash_kv(
@@ -97,7 +100,7 @@ impl maintenance_server::Maintenance for Service {
         let started = self.gateway.now();
         let context = self.context(&request)?;
         let result = self.history_hash(&context, request.get_ref().revision).await;
-        self.done(Operation::Cluster, None, started, result)
+        self.finish_request(Operation::Cluster, None, started, result)
     }
 
     type SnapshotStream = BoxStream<'static, Result<SnapshotResponse, Status>>;
@@ -112,7 +115,7 @@ impl maintenance_server::Maintenance for Service {
         let budget = self.gateway.arrivals().of(request.extensions().get());
         let result =
             snapshot::snapshot(self.clone(), context, budget, self.cluster_version()).await;
-        self.done(Operation::Cluster, None, started, result)
+        self.finish_request(Operation::Cluster, None, started, result)
     }
 
     async fn move_leader(
@@ -122,7 +125,7 @@ impl maintenance_server::Maintenance for Service {
         let started = self.gateway.now();
         let context = self.context_with_role(RequiredRole::Administrator, &request).await?;
         let result = self.transfer_leadership(&context, request.get_ref().target_id).await;
-        self.done(Operation::Cluster, None, started, result)
+        self.finish_request(Operation::Cluster, None, started, result)
     }
 
     async fn downgrade(
@@ -146,8 +149,8 @@ impl maintenance_server::Maintenance for Service {
         // As in etcd, validating a downgrade succeeds, and so does cancelling one that never began.
         let version = minor_of(&cluster).map(|(major, minor)| format!("{major}.{minor}"));
         let version = version.unwrap_or_default();
-        let header = self.header_now(&context).await.map_err(Failure::from)?;
-        let header = Some(self.builder(&context).header(&header));
+        let header = self.header_now(&context).await.map_err(RequestError::from)?;
+        let header = Some(self.response_builder(&context).header(&header));
         Ok(Response::new(DowngradeResponse { header, version }))
     }
 }
@@ -158,7 +161,7 @@ impl Service {
         &self,
         context: &RequestContext,
         request: &AlarmRequest,
-    ) -> Result<AlarmResponse, Failure> {
+    ) -> Result<AlarmResponse, RequestError> {
         let AlarmRequest { action, member_id, alarm } = *request;
         let operation = EtcdAlarm { action, member: member_id, kind: alarm }.into();
         let write = Write { keyspace: context.keyspace.clone(), operation, session: None };
@@ -173,7 +176,7 @@ impl Service {
         }
         let member =
             |alarm: &Alarm| AlarmMember { member_id: alarm.member, alarm: alarm.kind.into() };
-        let header = Some(self.builder(context).header(&header));
+        let header = Some(self.response_builder(context).header(&header));
         Ok(AlarmResponse { header, alarms: alarms.iter().map(member).collect() })
     }
 
@@ -195,7 +198,7 @@ impl Service {
         map.ranges_of(&context.keyspace).ok()?.first().map(|range| range.id.0)
     }
 
-    async fn own_status(&self, context: &RequestContext) -> Result<StatusResponse, Failure> {
+    async fn own_status(&self, context: &RequestContext) -> Result<StatusResponse, RequestError> {
         let mut header = self.header_now(context).await?;
         // Without a replica, the header is another node's, and would show this one as the leader.
         header.node = self.gateway.node();
@@ -212,7 +215,7 @@ impl Service {
             None => bytes.saturating_add_unsigned(self.gateway.disk_figures().room_bytes),
         };
         Ok(StatusResponse {
-            header: Some(self.builder(context).header(&header)),
+            header: Some(self.response_builder(context).header(&header)),
             version: self.version().to_owned(),
             db_size: bytes,
             leader: header.leader.map_or(0, |leader| leader.0),
@@ -229,7 +232,7 @@ impl Service {
     }
 
     /// Returns a hash of everything in this node's copy of the keyspace.
-    async fn state_hash(&self, context: &RequestContext) -> Result<HashResponse, Failure> {
+    async fn state_hash(&self, context: &RequestContext) -> Result<HashResponse, RequestError> {
         let range_id = self.range(context).ok_or(EtcdError::NoLeader)?;
         let mut attempts = 0;
         let hash = loop {
@@ -243,7 +246,7 @@ impl Service {
             }
         };
         let header = self.header_now(context).await?;
-        let header = Some(self.builder(context).header(&header));
+        let header = Some(self.response_builder(context).header(&header));
         Ok(HashResponse { header, hash: folded(hash) })
     }
 
@@ -252,14 +255,14 @@ impl Service {
         &self,
         context: &RequestContext,
         upto: i64,
-    ) -> Result<HashKvResponse, Failure> {
+    ) -> Result<HashKvResponse, RequestError> {
         let upto = Revision(u64::try_from(upto).unwrap_or(0));
         let result = self.gateway.history_hash(&context.call, &context.keyspace, upto).await;
         let result = result.map_err(|error| self.without_replica(context, error))?;
         let signed = |revision: Revision| i64::try_from(revision.0).unwrap_or(i64::MAX);
         let compacted = result.value.compacted;
         Ok(HashKvResponse {
-            header: Some(self.builder(context).header(&result.header)),
+            header: Some(self.response_builder(context).header(&result.header)),
             hash: result.value.hash,
             compact_revision: if compacted.0 == 0 { NEVER_COMPACTED } else { signed(compacted) },
             hash_revision: signed(result.value.revision),
@@ -283,7 +286,7 @@ impl Service {
         &self,
         context: &RequestContext,
         target: u64,
-    ) -> Result<MoveLeaderResponse, Failure> {
+    ) -> Result<MoveLeaderResponse, RequestError> {
         let own = self.gateway.node().0;
         let range_id = self.range(context).ok_or(EtcdError::NotLeader)?;
         if !self.gateway.member_figures(&context.keyspace).is_some_and(|member| member.is_leader) {

@@ -18,22 +18,22 @@ use holdfast_wire::v1::{EtcdAuth, SavedLease};
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use super::state::{PART_BYTES, State};
-use crate::call::{Failure, RequestContext, Service};
+use super::state::{PART_BYTES, SnapshotReader};
+use crate::call::{RequestContext, RequestError, Service};
 
 /// Size of a blob, bytes: the same as in etcd.
 const BLOB_BYTES: usize = 32 * 1_024;
 /// Memory that a snapshot is charged for its buffers. This also limits the number of snapshots.
 const BUFFER_BYTES: usize = 8 << 20;
 /// Part of the node's memory budget for incoming requests that snapshots must leave free.
-const SPARED_BYTES: usize = 4 << 20;
+const HEADROOM_BYTES: usize = 4 << 20;
 /// Estimated memory of a lease and its record, bytes.
 const LEASE_BYTES: usize = 160;
 
 /// A snapshot that is being sent.
 struct Snapshot {
     /// Reads the keyspace at the snapshot's revision.
-    state: State,
+    state: SnapshotReader,
     /// Encodes the file, and requests values as it needs them.
     writer: Writer,
     /// The limits on the values that are requested at once.
@@ -41,7 +41,7 @@ struct Snapshot {
     /// The bytes that the writer has produced and that have not been sent.
     unsent: Bytes,
     version: String,
-    _memory: Memory,
+    _memory: SnapshotMemory,
 }
 
 /// Returns the blobs of a snapshot of the requested keyspace. Its memory is charged to `budget`,
@@ -54,16 +54,16 @@ pub(super) async fn snapshot(
     context: RequestContext,
     budget: Arrivals,
     version: String,
-) -> Result<BoxStream<'static, Result<SnapshotResponse, Status>>, Failure> {
+) -> Result<BoxStream<'static, Result<SnapshotResponse, Status>>, RequestError> {
     let keys_max = service.gateway.limits().transaction_operations_max;
-    let mut memory = Memory::new(&budget)?;
-    let (mut state, mut keys) = State::begin(service, context).await?;
+    let mut memory = SnapshotMemory::new(&budget)?;
+    let (mut state, mut keys) = SnapshotReader::begin(service, context).await?;
     // Leases and users have no history, so they are read as soon after the revision as possible.
     let auth = state.auth().await?;
     let leases = state.leases().await?;
     let mut index = Index::new(state.revision());
     loop {
-        keys.iter().try_for_each(|key| index.add(key)).map_err(unwritable)?;
+        keys.iter().try_for_each(|key| index.add(key)).map_err(inconsistent_keys)?;
         let index_bytes = usize::try_from(index.memory_bytes()).unwrap_or(usize::MAX);
         memory.grow_to(index_bytes.saturating_add(leases.len() * LEASE_BYTES))?;
         let Some(more) = state.next_keys().await? else { break };
@@ -90,8 +90,8 @@ async fn lay_out(
     index: Index,
     leases: Vec<SavedLease>,
     auth: EtcdAuth,
-    memory: Memory,
-) -> Result<(Writer, Memory), ApiError> {
+    memory: SnapshotMemory,
+) -> Result<(Writer, SnapshotMemory), ApiError> {
     let (sender, receiver) = oneshot::channel();
     let failed = |error| ApiError::Internal(format!("cannot lay out the snapshot: {error}"));
     let request = RequestId::current_or_new();
@@ -102,17 +102,17 @@ async fn lay_out(
         .map_err(|error| failed(error.to_string()))?;
     let finished = receiver.await.map_err(|error| failed(error.to_string()))?;
     let (writer, memory) = finished.map_err(|error| failed(error.to_string()))?;
-    Ok((writer.map_err(unwritable)?, memory))
+    Ok((writer.map_err(inconsistent_keys)?, memory))
 }
 
 impl Snapshot {
     /// Returns the next blob; `None` after the last one.
-    async fn blob(&mut self) -> Result<Option<SnapshotResponse>, Failure> {
+    async fn blob(&mut self) -> Result<Option<SnapshotResponse>, RequestError> {
         while self.unsent.is_empty() {
             match self.writer.step(self.batch) {
                 Step::Fetch(wanted) => {
                     let values = self.state.values(&wanted).await?;
-                    self.writer.supply(values).map_err(unwritable)?;
+                    self.writer.supply(values).map_err(inconsistent_keys)?;
                 }
                 Step::Write(bytes) => self.unsent = bytes,
                 Step::Done => return Ok(None),
@@ -127,7 +127,7 @@ impl Snapshot {
 }
 
 /// A snapshot's share of `admission.node_bytes_max`, which is returned when this is dropped.
-struct Memory {
+struct SnapshotMemory {
     budget: Arrivals,
     /// The reservation in `budget`. An `Arrival` usually accounts for a request that is being
     /// received.
@@ -135,7 +135,7 @@ struct Memory {
     bytes: usize,
 }
 
-impl Memory {
+impl SnapshotMemory {
     fn new(budget: &Arrivals) -> Result<Self, ApiError> {
         let mut memory = Self { budget: budget.clone(), taken: budget.begin(usize::MAX), bytes: 0 };
         memory.grow_to(0)?;
@@ -148,10 +148,10 @@ impl Memory {
         if bytes <= self.bytes {
             return Ok(());
         }
-        // Reserved only during this call, to check that `SPARED_BYTES` stay free.
-        let mut spared = self.budget.begin(usize::MAX);
+        // Reserved only during this call, to check that `HEADROOM_BYTES` stay free.
+        let mut headroom = self.budget.begin(usize::MAX);
         // etcd's clients would show `Overloaded` only as "too many requests".
-        spared.add(SPARED_BYTES).and_then(|()| self.taken.add(bytes - self.bytes)).map_err(|_| {
+        headroom.add(HEADROOM_BYTES).and_then(|()| self.taken.add(bytes - self.bytes)).map_err(|_| {
             ApiError::FailedPrecondition(format!(
                 "the snapshot needs at least {} MiB of memory, which is more than this node has \
                  left of admission.node_bytes_max, or of a tenant's half of it; use `holdfast \
@@ -165,7 +165,7 @@ impl Memory {
 }
 
 /// Reports keys that contradict each other although they were read at one revision.
-fn unwritable(error: WriteError) -> ApiError {
+fn inconsistent_keys(error: WriteError) -> ApiError {
     ApiError::Internal(error.to_string())
 }
 
@@ -176,13 +176,13 @@ mod tests {
     #[test]
     fn index_beyond_the_budget_refers_to_export_and_leaves_room_for_requests() {
         let budget = Arrivals::new(20 << 20);
-        let mut memory = Memory::new(&budget).unwrap();
+        let mut memory = SnapshotMemory::new(&budget).unwrap();
         memory.grow_to(8 << 20).unwrap();
         let refused = crate::error_of(&memory.grow_to((8 << 20) + 1).unwrap_err());
         assert!(refused.message().contains("`holdfast etcd export`"), "{refused:?}");
-        assert!(Memory::new(&budget).is_err());
-        budget.begin(SPARED_BYTES).add(SPARED_BYTES).unwrap();
+        assert!(SnapshotMemory::new(&budget).is_err());
+        budget.begin(HEADROOM_BYTES).add(HEADROOM_BYTES).unwrap();
         drop(memory);
-        assert!(Memory::new(&budget).is_ok());
+        assert!(SnapshotMemory::new(&budget).is_ok());
     }
 }

@@ -4,9 +4,9 @@
 //! identity, within the rate limit of the keyspace. If a client compacts the revision meanwhile,
 //! the keys that have changed since come from a [`Mark`], which still has their old versions.
 //!
-//! A *mark* is a revision whose data the shard retains for backups, despite compaction. Its data is
-//! called *kept*, and is read in pages, each of which returns the *cursor* of the next. `Wanted` is
-//! a key from the first pass whose value the writer of the snapshot file needs next.
+//! A *mark* is a revision whose data the shard retains for backups, despite compaction. It is read
+//! in pages, each of which returns the *cursor* of the next. `Wanted` is a key from the first pass
+//! whose value the writer of the snapshot file needs next.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use holdfast_model::{LeaseId, RangeId};
 use holdfast_runtime::Deadline;
 use holdfast_wire::v1::{BackupReadResponse, EtcdAuth, KeyVersion, SavedLease};
 
-use super::mark::{Mark, Page};
+use super::mark::{Mark, PageRequest};
 use crate::call::{RequestContext, Service, retry_rate_limited};
 
 /// Size of the entries that are read together, bytes.
@@ -29,17 +29,17 @@ const PART_LEASES: usize = 1_000;
 /// Longest time that a read waits while the keyspace's rate limit rejects it.
 const RATE_WAIT_MAX: Duration = Duration::from_secs(600);
 /// Stands for all keys, both as first key and as range end.
-const EVERYTHING: Bytes = Bytes::from_static(&[0]);
+const ALL_KEYS: Bytes = Bytes::from_static(&[0]);
 /// The cluster version from which a node without a replica can read the users of a keyspace.
 const USERS_VERSION: u32 = 5;
 
 /// The position of the first pass.
-enum Next {
+enum ListPosition {
     /// At this key.
     Key(Bytes),
-    /// At this cursor in the kept data, after a compaction. That data is read from its first key,
+    /// At this cursor in the mark's data, after a compaction. That data is read from its first key,
     /// so the keys before `from`, which are already listed, are skipped.
-    Kept {
+    InMark {
         from: Bytes,
         cursor: Bytes,
     },
@@ -47,26 +47,26 @@ enum Next {
 }
 
 /// A keyspace at the revision of a snapshot.
-pub(super) struct State {
+pub(super) struct SnapshotReader {
     service: Service,
     context: RequestContext,
     /// The keyspace's only shard; `None` before the first read, which sets the revision too.
     range: Option<RangeId>,
     revision: u64,
     mark: Option<Mark>,
-    next: Next,
+    next: ListPosition,
 }
 
-impl State {
+impl SnapshotReader {
     /// Creates the mark, fixes the revision by a linearizable read, and returns the first keys.
     pub(super) async fn begin(
         service: Service,
         context: RequestContext,
     ) -> Result<(Self, Vec<KeyVersion>), ApiError> {
-        let mark = Mark::keep(&service.gateway, &context.keyspace).await;
-        let next = Next::Finished;
+        let mark = Mark::create(&service.gateway, &context.keyspace).await;
+        let next = ListPosition::Finished;
         let mut state = Self { service, context, range: None, revision: 0, mark, next };
-        let keys = state.keys_from(EVERYTHING).await?;
+        let keys = state.keys_from(ALL_KEYS).await?;
         Ok((state, keys))
     }
 
@@ -111,23 +111,23 @@ impl State {
 
     /// Returns the next keys, which may be none; `None` after the last ones.
     pub(super) async fn next_keys(&mut self) -> Result<Option<Vec<KeyVersion>>, ApiError> {
-        match std::mem::replace(&mut self.next, Next::Finished) {
-            Next::Key(from) => match self.keys_from(from.clone()).await {
+        match std::mem::replace(&mut self.next, ListPosition::Finished) {
+            ListPosition::Key(from) => match self.keys_from(from.clone()).await {
                 Err(error) if is_compacted(&error) => {
-                    self.next = Next::Kept { from, cursor: Bytes::new() };
+                    self.next = ListPosition::InMark { from, cursor: Bytes::new() };
                     Ok(Some(Vec::new()))
                 }
                 keys => keys.map(Some),
             },
-            Next::Kept { from, cursor } => {
-                let mut page = self.kept(Bytes::new(), cursor, PART_BYTES).await?;
+            ListPosition::InMark { from, cursor } => {
+                let mut page = self.read_mark_page(Bytes::new(), cursor, PART_BYTES).await?;
                 page.versions.retain(|version| version.key >= from);
                 if !page.next.is_empty() {
-                    self.next = Next::Kept { from, cursor: page.next };
+                    self.next = ListPosition::InMark { from, cursor: page.next };
                 }
                 Ok(Some(page.versions))
             }
-            Next::Finished => Ok(None),
+            ListPosition::Finished => Ok(None),
         }
     }
 
@@ -154,7 +154,7 @@ impl State {
         for (one, (mut entries, _)) in wanted.iter().zip(found.value) {
             values.push(match entries.pop().filter(|entry| entry.revision.0 == one.revision) {
                 Some(entry) => entry.value,
-                None => self.kept_value(one).await?,
+                None => self.value_from_mark(one).await?,
             });
         }
         Ok(values)
@@ -163,7 +163,7 @@ impl State {
     async fn keys_from(&mut self, from: Bytes) -> Result<Vec<KeyVersion>, ApiError> {
         let range = EtcdRange {
             key: from,
-            range_end: EVERYTHING,
+            range_end: ALL_KEYS,
             revision: self.revision.cast_signed(),
             part_bytes: PART_BYTES.into(),
             ..EtcdRange::default()
@@ -175,7 +175,7 @@ impl State {
         let (entries, more) =
             value.pop().ok_or_else(|| ApiError::unexpected("range", &"nothing"))?;
         if let Some(last) = entries.last().filter(|_| more) {
-            self.next = Next::Key([last.key.as_ref(), &[0]].concat().into());
+            self.next = ListPosition::Key([last.key.as_ref(), &[0]].concat().into());
         }
         Ok(entries.into_iter().map(version).collect())
     }
@@ -205,11 +205,11 @@ impl State {
     }
 
     /// Reads one value from the mark. A key is the first of those that it is a prefix of.
-    async fn kept_value(&self, wanted: &Wanted) -> Result<Bytes, ApiError> {
+    async fn value_from_mark(&self, wanted: &Wanted) -> Result<Bytes, ApiError> {
         let mut cursor = Bytes::new();
         // A page has no record if it has only passed newer versions of the key.
         loop {
-            let page = self.kept(wanted.key.clone(), cursor, 1).await?;
+            let page = self.read_mark_page(wanted.key.clone(), cursor, 1).await?;
             match page.versions.into_iter().next() {
                 Some(found) if found.key == wanted.key && found.revision == wanted.revision => {
                     return Ok(found.value);
@@ -220,7 +220,7 @@ impl State {
         }
     }
 
-    async fn kept(
+    async fn read_mark_page(
         &self,
         prefix: Bytes,
         cursor: Bytes,
@@ -230,7 +230,7 @@ impl State {
         let map = self.service.gateway.known_map();
         let keyspace = self.range.and_then(|range| map.keyspace_of_range(range));
         let keyspace_id = keyspace.ok_or_else(replaced)?.id.0;
-        let page = Page { keyspace_id, revision: self.revision, prefix, cursor, bytes_max };
+        let page = PageRequest { keyspace_id, revision: self.revision, prefix, cursor, bytes_max };
         let read = || mark.read(&page, self.service.default_deadline());
         let page = retry_rate_limited(Deadline::after(RATE_WAIT_MAX), read).await;
         page.map_err(|error| if is_compacted(&error) { self.compacted() } else { error })

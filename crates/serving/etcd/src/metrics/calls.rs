@@ -1,8 +1,8 @@
 //! Counts the gRPC calls of a service by keyspace and method, with their status, latency and size.
 //!
-//! [`Counted`] wraps the whole service and works on HTTP frames. So it also sees the requests that
-//! are rejected before they are decoded, and the streams that clients abandon. Only authorized
-//! callers affect the counters of a keyspace.
+//! [`MeteredService`] wraps the whole service and works on HTTP frames. So it also sees the
+//! requests that are rejected before they are decoded, and the streams that clients abandon. Only
+//! authorized callers affect the counters of a keyspace.
 //!
 //! A *keyspace* appears to its clients as a separate etcd cluster. `Service` is the state that the
 //! etcd handlers share, and its `gateway` is the node's request router.
@@ -34,21 +34,21 @@ type Polled = Poll<Option<Result<Frame<Bytes>, Status>>>;
 
 /// A service whose calls are counted.
 #[derive(Clone, Debug)]
-pub(crate) struct Counted<S> {
+pub(crate) struct MeteredService<S> {
     inner: S,
     /// Each wrapper has its own `Arc`, so that threads share no reference count.
     service: Arc<Service>,
 }
 
 /// The body of a request.
-pub(crate) struct Received {
+pub(crate) struct MeteredRequestBody {
     body: Body,
     /// The counters of the keyspace, if the caller is authorized.
     activity: Option<Arc<Activity>>,
 }
 
 /// The body of a response.
-struct Sent {
+struct MeteredResponseBody {
     body: Body,
     /// `None` once the call is counted.
     call: Option<OpenCall>,
@@ -69,20 +69,20 @@ struct OpenCall {
     code: Option<Code>,
 }
 
-impl<S> Counted<S> {
+impl<S> MeteredService<S> {
     pub(crate) fn new(inner: S, service: Service) -> Self {
         Self { inner, service: Arc::new(service) }
     }
 }
 
-impl<S: NamedService> NamedService for Counted<S> {
+impl<S: NamedService> NamedService for MeteredService<S> {
     const NAME: &'static str = S::NAME;
 }
 
-impl<S> Tower<Request<Body>> for Counted<S>
+impl<S> Tower<Request<Body>> for MeteredService<S>
 where
     S: Tower<
-            Request<Received>,
+            Request<MeteredRequestBody>,
             Response = Response<Body>,
             Error = Infallible,
             Future = ResponseFuture,
@@ -101,9 +101,9 @@ where
         let call = OpenCall::begin(&self.service, &request, &metadata);
         *request.headers_mut() = metadata.into_headers();
         let activity = call.as_ref().and_then(OpenCall::activity).cloned();
-        let future = self.inner.call(request.map(|body| Received { body, activity }));
+        let future = self.inner.call(request.map(|body| MeteredRequestBody { body, activity }));
         match call {
-            Some(call) => Box::pin(call.follow(future)),
+            Some(call) => Box::pin(call.await_response(future)),
             None => future,
         }
     }
@@ -146,7 +146,10 @@ impl OpenCall {
     }
 
     /// Awaits the response, and records its status.
-    async fn follow(mut self, future: ResponseFuture) -> Result<Response<Body>, Infallible> {
+    async fn await_response(
+        mut self,
+        future: ResponseFuture,
+    ) -> Result<Response<Body>, Infallible> {
         let mut response = future.await?;
         self.code = code_in(response.headers());
         if self.code.is_some() {
@@ -162,7 +165,7 @@ impl OpenCall {
             }
         }
         Splice::apply(&mut response);
-        Ok(response.map(|body| Body::new(Sent { body, call: Some(self) })))
+        Ok(response.map(|body| Body::new(MeteredResponseBody { body, call: Some(self) })))
     }
 }
 
@@ -190,7 +193,7 @@ fn code_in(headers: &HeaderMap) -> Option<Code> {
     headers.get(Status::GRPC_STATUS).map(|code| Code::from_bytes(code.as_bytes()))
 }
 
-impl http_body::Body for Received {
+impl http_body::Body for MeteredRequestBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -213,7 +216,7 @@ impl http_body::Body for Received {
     }
 }
 
-impl http_body::Body for Sent {
+impl http_body::Body for MeteredResponseBody {
     type Data = Bytes;
     type Error = Status;
 

@@ -17,7 +17,7 @@ use holdfast_gateway::monitoring::{Activity, CODES, LinkFigures, MemberFigures};
 use holdfast_model::{KeyspaceDescriptor, KeyspaceKind, NodeId};
 use holdfast_wire::v1::Availability;
 
-pub(crate) use calls::Counted;
+pub(crate) use calls::MeteredService;
 pub(crate) use text::CONTENT_TYPE;
 use text::{Labels, Page};
 

@@ -10,7 +10,7 @@
 //!
 //! An *item* is one thing that a watch yields, such as a batch of events or a progress report. A
 //! progress report says that all events up to a revision were delivered. The *JSON gateway* is
-//! etcd's HTTP API, whose requests are marked as `Translated`.
+//! etcd's HTTP API.
 //!
 //! Invariants:
 //! * The response that a watch was created precedes all its other responses, and none follows the
@@ -43,10 +43,10 @@ use tokio::task::coop::has_budget_remaining;
 use tonic::{Code, Request, Response, Status, Streaming, async_trait};
 
 use crate::ResponseBuilder;
-use crate::call::{Failure, RequestContext, Service, VERSION_HEADER};
-use crate::http::Translated;
-use open::{OpenWatch, Opened, RequestedWatch, TaggedItem, open};
-use progress::Round;
+use crate::call::{RequestContext, RequestError, Service, VERSION_HEADER};
+use crate::http::FromJson;
+use open::{OpenResult, OpenWatch, RequestedWatch, TaggedItem, open};
+use progress::ProgressRound;
 pub(crate) use response::event;
 use response::{ended, fragments, refused, with_events};
 
@@ -74,16 +74,16 @@ impl watch_server::Watch for Service {
         let multiplexer = Box::new(Multiplexer {
             service: self.clone(),
             context: context.clone(),
-            is_json: request.extensions().get::<Translated>().is_some(),
-            drops_reasons: request.metadata().contains_key(VERSION_HEADER),
+            is_json: request.extensions().get::<FromJson>().is_some(),
+            is_go_client: request.metadata().contains_key(VERSION_HEADER),
             requests: Some(SelectAll::from_iter([request.into_inner()])),
             opening: None,
             outgoing: VecDeque::new(),
-            long: None,
+            large_response: None,
             splice: splice.clone(),
             watches: BTreeMap::new(),
             has_begun: false,
-            ending: None,
+            final_status: None,
             woken: ReadyQueue::default(),
             items_in_a_row: 0,
             progress_requests: watch::Sender::new(0),
@@ -109,23 +109,23 @@ struct Multiplexer {
     is_json: bool,
     /// Whether this is etcd's Go client. If an open watch is canceled for another reason than
     /// compaction, it closes the channel of the watch without an error.
-    drops_reasons: bool,
+    is_go_client: bool,
     /// The client's requests; `None` once it has closed its side. `SelectAll` wraps this one stream
     /// so that it is polled only when woken, not three times for each event.
     requests: Option<SelectAll<Streaming<WatchRequest>>>,
     /// The watch that is being opened; requests behind it wait.
-    opening: Option<BoxFuture<'static, Opened>>,
+    opening: Option<BoxFuture<'static, OpenResult>>,
     /// Responses that the client has not read yet.
     outgoing: VecDeque<ResponseResult>,
     /// A watch and its next response, if that is too large to be held in memory.
-    long: Option<(i64, BoxFuture<'static, Result<LongMessages, Failure>>)>,
+    large_response: Option<(i64, BoxFuture<'static, Result<LongMessages, RequestError>>)>,
     /// Sends such a response while it is being encoded.
     splice: Splice,
     watches: BTreeMap<i64, OpenWatch>,
     /// Whether a watch was authorized, so that the caller may know that the keyspace exists.
     has_begun: bool,
     /// The error with which the stream ends when it has nothing left to send.
-    ending: Option<Status>,
+    final_status: Option<Status>,
     /// The watches that may have an item.
     woken: ReadyQueue<i64>,
     /// Items since the last check for requests.
@@ -136,7 +136,7 @@ struct Multiplexer {
     /// The next id for a watch whose id the server chooses, unless it is taken.
     next_id: i64,
     /// The progress request for all watches that is in flight.
-    round: Option<Round>,
+    round: Option<ProgressRound>,
     /// Timer for the periodic progress notifications of idle watches.
     progress_timer: Interval,
 }
@@ -149,13 +149,13 @@ impl Multiplexer {
                 return Some(response);
             }
             if self.requests.is_none() && self.opening.is_none() && self.watches.is_empty() {
-                return self.ending.take().map(Err);
+                return self.final_status.take().map(Err);
             }
             match self.step().await {
                 Ok(responses) => self.outgoing.extend(responses.into_iter().map(Ok)),
                 Err(status) => {
                     // The last item of the stream.
-                    (self.requests, self.opening, self.ending) = (None, None, None);
+                    (self.requests, self.opening, self.final_status) = (None, None, None);
                     self.watches.clear();
                     self.outgoing.push_back(Err(status));
                 }
@@ -164,10 +164,12 @@ impl Multiplexer {
     }
 
     async fn step(&mut self) -> StepResult {
-        if let Some((id, long)) = self.long.take() {
+        if let Some((id, long)) = self.large_response.take() {
             let messages = match long.await {
                 // It exceeds the size of a message. The other watches continue.
-                Err(Failure::Api(error)) if is_invalid(&error) => return self.failed(id, &error),
+                Err(RequestError::Api(error)) if is_invalid(&error) => {
+                    return self.failed(id, &error);
+                }
                 planned => planned?,
             };
             self.splice.insert(messages).await;
@@ -230,7 +232,7 @@ impl Multiplexer {
     fn requested(&mut self, create: WatchCreateRequest) -> Result<RequestedWatch, String> {
         let id = create.watch_id;
         let mut requested = RequestedWatch::of(create)?;
-        requested.is_numbered_here = id == AUTOMATIC_ID;
+        requested.has_automatic_id = id == AUTOMATIC_ID;
         requested.id = match id {
             AUTOMATIC_ID => {
                 while self.watches.contains_key(&self.next_id) {
@@ -248,8 +250,8 @@ impl Multiplexer {
     }
 
     /// Responds that a watch was created, or that it could not be.
-    fn opened(&mut self, opened: Opened) -> StepResult {
-        let Opened { requested, begun } = opened;
+    fn opened(&mut self, opened: OpenResult) -> StepResult {
+        let OpenResult { requested, begun } = opened;
         let (header, items) = match begun {
             Ok(begun) => begun,
             Err(error) => return self.refuse(&requested, &error),
@@ -257,7 +259,7 @@ impl Multiplexer {
         self.has_begun = true;
         let id = requested.id;
         let observer = self.service.gateway.observer().clone();
-        let builder = self.service.builder(&self.context);
+        let builder = self.service.response_builder(&self.context);
         let mut watch = OpenWatch::new(&requested, items, self.woken.waker(id), builder, observer);
         watch.sent = requested.begins_after(header.revision);
         let first = watch.next_ready(&self.woken);
@@ -279,16 +281,16 @@ impl Multiplexer {
         let gateway = &self.service.gateway;
         gateway.finished(Operation::Watch, None, Some(error), gateway.now());
         let status = crate::error_of(error);
-        if is_of_this_node(&status) {
+        if is_node_error(&status) {
             return Err(status);
         }
         let has_token = self.context.call.identity.token().is_some();
         if has_token && !self.is_json && status.code() == Code::Unauthenticated {
             // jetcd now closes its side and logs in again. If the stream then succeeded, it would
             // tell the application that the watch has completed.
-            self.ending = Some(Status::unavailable(status.message()));
+            self.final_status = Some(Status::unavailable(status.message()));
         }
-        if error.is_about_caller() && requested.is_numbered_here {
+        if error.is_about_caller() && requested.has_automatic_id {
             // etcd uses no id for a watch that is not allowed. No later id was given, since
             // watches are opened one after another.
             self.next_id = requested.id;
@@ -303,13 +305,13 @@ impl Multiplexer {
         let header = Some(self.header_now());
         let canceled = true;
         let canceled = WatchResponse { header, watch_id, canceled, ..WatchResponse::default() };
-        let rest = self.left_round(watch_id);
+        let rest = self.leave_round(watch_id);
         std::iter::once(canceled).chain(rest).collect()
     }
 
     /// Returns the responses for an item of a watch.
     fn on_item(&mut self, tagged: TaggedItem) -> StepResult {
-        assert!(self.long.is_none(), "no response overtakes a long one");
+        assert!(self.large_response.is_none(), "no response overtakes a long one");
         let TaggedItem { id, item } = tagged;
         let Some(watch) = self.watches.get_mut(&id) else { return Ok(Vec::new()) };
         let builder = watch.builder;
@@ -325,14 +327,14 @@ impl Multiplexer {
                     let empty = with_events(sent, id, Vec::new());
                     let long =
                         service.with_runs(context, header, empty, revisions, watch.previous, limit);
-                    self.long = Some((id, Box::pin(long)));
+                    self.large_response = Some((id, Box::pin(long)));
                     return Ok(Vec::new());
                 }
                 let with_events = with_events(sent, id, revisions);
                 if watch.previous && self.service.lacks_previous(&self.context, &with_events) {
                     let (service, context) = (self.service.clone(), self.context.clone());
                     let long = service.with_all_previous(context, header, with_events, limit);
-                    self.long = Some((id, Box::pin(long)));
+                    self.large_response = Some((id, Box::pin(long)));
                     return Ok(Vec::new());
                 }
                 let Some(limit) = limit else {
@@ -371,7 +373,7 @@ impl Multiplexer {
         gateway.finished(Operation::Watch, None, Some(error), gateway.now());
         self.watches.remove(&id);
         let status = crate::error_of(error);
-        if is_of_this_node(&status) {
+        if is_node_error(&status) {
             return Err(status);
         }
         // Like etcd's, it has no revision: the watch is behind the current one.
@@ -379,17 +381,17 @@ impl Multiplexer {
         let ended = match error {
             ApiError::Compacted { oldest } => ended(header, id, Some(*oldest), String::new()),
             // The client then requests its watches again, and reports those that are rejected.
-            _ if self.drops_reasons && (error.is_about_caller() || is_overload(error)) => {
+            _ if self.is_go_client && (error.is_about_caller() || is_overload(error)) => {
                 return Err(Status::unavailable(status.message()));
             }
             // An oversized response concerns only this watch, and the client would close them all.
-            _ if self.drops_reasons && !is_invalid(error) => {
+            _ if self.is_go_client && !is_invalid(error) => {
                 return Err(status);
             }
             _ if is_overload(error) => ended(header, id, None, reason_of(error, &status)),
             _ => ended(header, id, None, status.message().to_owned()),
         };
-        let rest = self.left_round(id);
+        let rest = self.leave_round(id);
         Ok(std::iter::once(ended).chain(rest).collect())
     }
 
@@ -409,12 +411,12 @@ impl Multiplexer {
             return ResponseBuilder::of(plain.cluster, id).header(&plain);
         }
         let header = gateway.keyspace_status(keyspace).header.unwrap_or(plain);
-        self.service.builder(&self.context).header(&header)
+        self.service.response_builder(&self.context).header(&header)
     }
 }
 
 /// Whether an error says nothing about the watch, only about the node that serves it.
-fn is_of_this_node(status: &Status) -> bool {
+fn is_node_error(status: &Status) -> bool {
     status.code() == Code::Unavailable
 }
 
@@ -486,7 +488,7 @@ async fn next_request(
 }
 
 /// Returns the result of opening a watch; waits forever if none is being opened.
-async fn opened(opening: &mut Option<BoxFuture<'static, Opened>>) -> Opened {
+async fn opened(opening: &mut Option<BoxFuture<'static, OpenResult>>) -> OpenResult {
     match opening {
         Some(opening) => opening.await,
         None => pending().await,

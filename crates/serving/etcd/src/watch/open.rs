@@ -30,7 +30,7 @@ const ZERO: &[u8] = &[0];
 pub(super) struct RequestedWatch {
     pub id: i64,
     /// Whether the client left the choice of the id to the server.
-    pub is_numbered_here: bool,
+    pub has_automatic_id: bool,
     /// Whether the client wants periodic progress notifications.
     pub notify: bool,
     /// Whether a large response may be sent in fragments.
@@ -71,7 +71,7 @@ impl RequestedWatch {
         };
         let notify = create.progress_notify;
         let fragment = create.fragment;
-        Ok(Self { id: create.watch_id, is_numbered_here: false, notify, fragment, watch })
+        Ok(Self { id: create.watch_id, has_automatic_id: false, notify, fragment, watch })
     }
 
     /// Returns the revision after which the watch begins if it is created at `now`.
@@ -81,14 +81,14 @@ impl RequestedWatch {
 }
 
 /// The result of opening a watch.
-pub(super) struct Opened {
+pub(super) struct OpenResult {
     pub requested: RequestedWatch,
     /// The node's state when the watch began, and the items from then on.
-    pub begun: Result<(Header, Stream), ApiError>,
+    pub begun: Result<(Header, WatchChannels), ApiError>,
 }
 
 /// The items of a watch, and its own channel for progress requests if it has one.
-pub(super) type Stream = (Items<WatchItem>, Option<watch::Sender<u64>>);
+pub(super) type WatchChannels = (Items<WatchItem>, Option<watch::Sender<u64>>);
 
 /// Opens a watch. It follows the shared channel `progress`, unless it wants its own notifications.
 pub(super) fn open(
@@ -96,10 +96,10 @@ pub(super) fn open(
     context: RequestContext,
     requested: RequestedWatch,
     progress: watch::Receiver<u64>,
-) -> BoxFuture<'static, Opened> {
+) -> BoxFuture<'static, OpenResult> {
     async move {
         let begun = begin(&service, &context, &requested, progress).await;
-        Opened { requested, begun }
+        OpenResult { requested, begun }
     }
     .boxed()
 }
@@ -109,7 +109,7 @@ async fn begin(
     context: &RequestContext,
     requested: &RequestedWatch,
     progress: watch::Receiver<u64>,
-) -> Result<(Header, Stream), ApiError> {
+) -> Result<(Header, WatchChannels), ApiError> {
     let mut call = context.call.clone();
     call.deadline = service.default_deadline();
     let (progress_requests, own) = requested.notify.then(|| watch::channel(0)).unzip();
@@ -170,7 +170,7 @@ impl OpenWatch {
     /// Creates a watch that has begun. It is woken only after [`OpenWatch::next_ready`].
     pub fn new(
         requested: &RequestedWatch,
-        (items, progress_requests): Stream,
+        (items, progress_requests): WatchChannels,
         waker: ReadyWaker<i64>,
         builder: ResponseBuilder,
         observer: Arc<dyn Observer>,

@@ -2,8 +2,8 @@
 //!
 //! A progress notification tells the client that a watch has no more events up to a revision. A
 //! client that requests progress gets one revision for all watches of its stream. For that, a
-//! [`Round`] collects a report from every watch, and takes the lowest. A watch that reads history
-//! reports when it has caught up.
+//! [`ProgressRound`] collects a report from every watch, and takes the lowest. A watch that reads
+//! history reports when it has caught up.
 //!
 //! Clients resume after the last revision that they got. If the common revision would move a watch
 //! backwards, or past events that it has yet to get, each watch therefore gets its own
@@ -23,14 +23,14 @@ use super::response::BROADCAST_ID;
 
 /// One request for the progress of all watches.
 #[derive(Debug, Default)]
-pub(super) struct Round {
+pub(super) struct ProgressRound {
     /// Watches that have not reported yet.
     awaited: BTreeSet<i64>,
     /// The lowest revision reported so far, in a whole header.
     lowest: Option<ResponseHeader>,
 }
 
-impl Round {
+impl ProgressRound {
     fn of(awaited: BTreeSet<i64>) -> Self {
         Self { awaited, lowest: None }
     }
@@ -60,7 +60,7 @@ impl Multiplexer {
         if self.round.is_some() || self.watches.is_empty() {
             return;
         }
-        self.round = Some(Round::of(self.watches.keys().copied().collect()));
+        self.round = Some(ProgressRound::of(self.watches.keys().copied().collect()));
         self.progress_requests.send_modify(|count| *count += 1);
         for watch in self.watches.values() {
             watch.request_progress();
@@ -90,13 +90,14 @@ impl Multiplexer {
     }
 
     /// Notes that a watch has ended. Returns the others' notifications if that completes the round.
-    pub(super) fn left_round(&mut self, id: i64) -> Vec<WatchResponse> {
+    pub(super) fn leave_round(&mut self, id: i64) -> Vec<WatchResponse> {
         let is_over = self.round.as_mut().is_some_and(|round| round.left(id));
         self.end_round(is_over)
     }
 
     fn end_round(&mut self, is_over: bool) -> Vec<WatchResponse> {
-        let Some(Round { lowest: Some(lowest), .. }) = self.round.take_if(|_| is_over) else {
+        let Some(ProgressRound { lowest: Some(lowest), .. }) = self.round.take_if(|_| is_over)
+        else {
             return Vec::new();
         };
         let notification = |watch_id, revision| {
@@ -123,7 +124,7 @@ mod tests {
 
     #[test]
     fn all_watches_are_as_far_as_the_one_furthest_behind() {
-        let mut round = Round::of([1, 2, 3].into());
+        let mut round = ProgressRound::of([1, 2, 3].into());
         assert!(!round.reached(2, at(9)));
         assert!(!round.reached(1, at(7)));
         assert!(!round.reached(1, at(3)), "said before, and counted once");
@@ -133,10 +134,10 @@ mod tests {
 
     #[test]
     fn nobody_waits_for_a_watch_that_has_ended() {
-        let mut round = Round::of([1, 2].into());
+        let mut round = ProgressRound::of([1, 2].into());
         assert!(!round.reached(1, at(7)));
         assert!(round.left(2));
         assert_eq!(round.lowest, Some(at(7)));
-        assert!(Round::of([1].into()).left(1));
+        assert!(ProgressRound::of([1].into()).left(1));
     }
 }

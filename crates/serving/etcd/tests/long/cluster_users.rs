@@ -7,7 +7,7 @@ use axum::body::{Body, to_bytes};
 use axum::http::Request;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use holdfast_etcd::{Options, Pages};
+use holdfast_etcd::{HttpEndpoints, Options};
 use holdfast_gateway::api::{ApiError, Call, Watch, WatchItem};
 use holdfast_gateway::auth::Identity;
 use holdfast_runtime::{Deadline, sleep};
@@ -121,8 +121,8 @@ async fn go_client_gets_the_reason_for_a_revoked_watch_in_a_creation_response() 
 async fn json_without_valid_credentials_is_refused_before_its_body_arrives() {
     let running = Running::start_with(&["etcd.bcrypt_cost=4"]).await;
     let [root, ..] = enable_users(&running).await;
-    let pages = Pages::new(&Options::default());
-    pages.arrived(running.node.gateway());
+    let pages = HttpEndpoints::new(&Options::default());
+    pages.set_running(running.node.gateway());
     let status = async |path: &str, token: Option<&str>, body: Body| {
         let add =
             |request: axum::http::request::Builder, token| request.header("authorization", token);
@@ -146,8 +146,8 @@ async fn json_without_valid_credentials_is_refused_before_its_body_arrives() {
 async fn a_json_watch_without_valid_credentials_is_reported_as_created_and_canceled() {
     let running = Running::start_with(&["etcd.bcrypt_cost=4"]).await;
     let [root, ..] = enable_users(&running).await;
-    let pages = Pages::new(&Options::default());
-    pages.arrived(running.node.gateway());
+    let pages = HttpEndpoints::new(&Options::default());
+    pages.set_running(running.node.gateway());
     let open = async |path: &str, token: &str, body: Body| {
         let request = Request::post(path).header("authorization", token).body(body).unwrap();
         let response = soon(pages.router().call(request)).await.unwrap();

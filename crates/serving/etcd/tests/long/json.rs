@@ -5,19 +5,19 @@ use std::sync::Arc;
 use axum::body::{Body, BodyDataStream, to_bytes};
 use axum::http::{Request, Response, StatusCode};
 use futures_util::StreamExt;
-use holdfast_etcd::{Options, Pages};
+use holdfast_etcd::{HttpEndpoints, Options};
 use serde_json::{Value, json};
 use tower_service::Service;
 
 use super::harness::{Running, put, soon};
 
-fn pages(running: &Running) -> Arc<Pages> {
-    let pages = Pages::new(&Options::default());
-    pages.arrived(running.node.gateway());
+fn pages(running: &Running) -> Arc<HttpEndpoints> {
+    let pages = HttpEndpoints::new(&Options::default());
+    pages.set_running(running.node.gateway());
     pages
 }
 
-async fn post(pages: &Arc<Pages>, path: &str, body: &str) -> Response<Body> {
+async fn post(pages: &Arc<HttpEndpoints>, path: &str, body: &str) -> Response<Body> {
     let request = Request::post(path).body(Body::from(body.to_owned())).unwrap();
     soon(pages.router().call(request)).await.unwrap()
 }
@@ -135,7 +135,7 @@ async fn a_watch_sends_a_line_for_each_answer() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_not_there_yet_is_unhealthy_and_says_so() {
-    let pages = Pages::new(&Options::default());
+    let pages = HttpEndpoints::new(&Options::default());
     let request = Request::get("/health").body(Body::empty()).unwrap();
     let response = soon(pages.router().call(request)).await.unwrap();
     assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);

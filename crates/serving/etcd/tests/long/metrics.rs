@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use axum::body::{Body, to_bytes};
 use axum::http::Request;
-use holdfast_etcd::{Options, Pages};
+use holdfast_etcd::{HttpEndpoints, Options};
 use holdfast_testnode::eventually;
 use tower_service::Service;
 
@@ -14,8 +14,8 @@ use super::harness::Running;
 async fn a_range_sleeps_while_it_is_scraped_and_reports_its_leader() {
     let nodes = Running::several(&[&[], &[], &[]]).await;
     for Running { node, .. } in &nodes {
-        let pages = Pages::new(&Options::default());
-        pages.arrived(node.gateway());
+        let pages = HttpEndpoints::new(&Options::default());
+        pages.set_running(node.gateway());
         let range = node.map().load().lookup("etcd", 0).unwrap().id;
         let in_a_row = Cell::new(0);
         eventually("ten scrapes of a sleeping range with a leader", || async {

@@ -6,7 +6,7 @@ use axum::body::{Body, to_bytes};
 use axum::http::Request as HttpRequest;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use holdfast_etcd::{Options, Pages};
+use holdfast_etcd::{HttpEndpoints, Options};
 use holdfast_runtime::{Deadline, sleep};
 use holdfast_wire::etcd::authpb::{Permission, UserAddOptions, permission::Type};
 use holdfast_wire::etcd::etcdserverpb::auth_client::AuthClient;
@@ -494,8 +494,8 @@ async fn only_callers_who_may_know_of_a_keyspace_learn_that_it_has_no_leader() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn over_http_a_token_is_shown_as_authorization_and_health_needs_none() {
     let (running, ..) = with_users(&[]).await;
-    let pages = Pages::new(&Options::default());
-    pages.arrived(running.node.gateway());
+    let pages = HttpEndpoints::new(&Options::default());
+    pages.set_running(running.node.gateway());
     let call = async |request: axum::http::request::Builder, body: &'static str| {
         let request = request.body(Body::from(body)).unwrap();
         let response = soon(pages.router().call(request)).await.unwrap();
