@@ -29,7 +29,7 @@ use std::time::Duration;
 use libmimalloc_sys::{mi_collect, mi_option_set};
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::thread_cache::{self, Cached};
+use crate::thread_cache::{self, CachingAllocator};
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
@@ -61,37 +61,38 @@ thread_local! {
     static RETURNED: Cell<[Duration; 2]> = const { Cell::new([Duration::ZERO; 2]) };
 }
 
-/// mimalloc behind a per-thread cache ([`Cached`]), with a purge of the kept memory before each
-/// large allocation.
+/// mimalloc behind a per-thread cache ([`CachingAllocator`]), with a purge of the kept memory
+/// before each large allocation.
 struct Allocator;
 
-// SAFETY: each method passes its arguments on to `Cached`, and `purge_if_large` does not allocate.
+// SAFETY: each method passes its arguments on to `CachingAllocator`, and `purge_if_large` does not
+// allocate.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         purge_if_large(layout.size());
         // SAFETY: the caller's guarantees are those that it needs.
-        unsafe { Cached.alloc(layout) }
+        unsafe { CachingAllocator.alloc(layout) }
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         purge_if_large(layout.size());
         // SAFETY: as in `alloc`.
-        unsafe { Cached.alloc_zeroed(layout) }
+        unsafe { CachingAllocator.alloc_zeroed(layout) }
     }
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
         purge_if_large(bytes);
         // SAFETY: as in `alloc`; it has allocated the block.
-        unsafe { Cached.realloc(block, layout, bytes) }
+        unsafe { CachingAllocator.realloc(block, layout, bytes) }
     }
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         // SAFETY: as in `realloc`.
-        unsafe { Cached.dealloc(block, layout) }
+        unsafe { CachingAllocator.dealloc(block, layout) }
     }
 }
 

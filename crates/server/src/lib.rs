@@ -44,7 +44,7 @@ use clap::Parser;
 use holdfast_console::{Arrival, Console, FastPath, Limits, Options as ConsoleOptions};
 use holdfast_env::Clock;
 use holdfast_env::real::RealEntropy;
-use holdfast_etcd::{Options as EtcdOptions, Pages};
+use holdfast_etcd::{HttpEndpoints, Options as EtcdOptions};
 use holdfast_node::config::Config;
 use holdfast_node::registry::Environment;
 use holdfast_node::sealed::Kind;
@@ -57,7 +57,7 @@ use holdfast_terminal::arguments::mistaken_help;
 
 use log::{Log, SetLevel};
 use notify::{Notifier, Phase};
-use process::Process;
+use process::ProcessMetrics;
 use settings::load;
 use signals::StopSignals;
 
@@ -262,7 +262,7 @@ fn serve(
         let node = supervise((config, encryption), single, log.clone(), clock, &running, health);
         tokio::select! {
             code = node => code,
-            never = notifier.follow() => match never {},
+            never = notifier.report_changes() => match never {},
             never = signals::handle_sighups(on_sighup) => match never? {},
             never = allocator::return_memory() => match never {},
         }
@@ -273,7 +273,7 @@ fn serve(
 }
 
 /// The environment of a node that has a process of its own.
-fn world(
+fn platform(
     data_dir: &Path,
     etcd: &EtcdOptions,
     log: Log,
@@ -315,7 +315,7 @@ fn fast_path(rest: Arc<Rest>) -> FastPath {
 /// Opens the ports of `etcd.listen_metrics`.
 async fn serve_metrics(
     etcd: &EtcdOptions,
-    pages: &Arc<Pages>,
+    pages: &Arc<HttpEndpoints>,
     tasks: &Tasks,
 ) -> anyhow::Result<()> {
     for port in etcd.metrics_ports()? {
@@ -340,13 +340,13 @@ async fn supervise(
     let timeout = Duration::from_millis(config.shutdown.deadline_ms);
     let http = config.listen.http.clone();
     let etcd = EtcdOptions::of(&config.others)?;
-    let etcd_pages = Pages::new(&etcd);
+    let etcd_pages = HttpEndpoints::new(&etcd);
     // Watches wait for as long as they like; half of the connections stay free for the rest.
     let rest = Rest::new(machine::http_connections_max() / 2);
     let console = console(&config, encryption.to_clients(Arc::new(RealNet)))?;
     let started = clock.wall();
     let data_dir = PathBuf::from(&config.node.data_dir);
-    let world = world(&data_dir, &etcd, log, clock, encryption.clone());
+    let platform = platform(&data_dir, &etcd, log, clock, encryption.clone());
     // Before the node: recovery may take long, and the health pages show that it is in progress.
     let tasks = Tasks::new();
     if !http.is_empty() {
@@ -355,7 +355,7 @@ async fn supervise(
         let demand_certificates = encryption.demands_certificates();
         let port = (address, Limits { connections_max, demand_certificates });
         let net = encryption.of_pages(Arc::new(RealNet));
-        let pages = Arc::new(Process::new(arrival.clone(), started));
+        let pages = Arc::new(ProcessMetrics::new(arrival.clone(), started));
         let others = etcd_pages.router().merge(rest.router()).merge(console.router());
         let others = (others, fast_path(rest.clone()));
         let served = holdfast_console::serve(pages, others, &*net, port, &tasks);
@@ -363,7 +363,7 @@ async fn supervise(
     }
     serve_metrics(&etcd, &etcd_pages, &tasks).await?;
     let node = tokio::select! {
-        started = Node::start(config, world, single) => Arc::new(started?),
+        started = Node::start(config, platform, single) => Arc::new(started?),
         () = signals.received() => {
             notifier.enter(Phase::Stopping);
             return Ok(ExitCode::SUCCESS);
@@ -376,8 +376,8 @@ async fn supervise(
     holdfast_runtime::before_waiting(allocator::return_memory_of_thread);
     // A SIGHUP may have arrived since the node opened the file.
     node.reopen_audit_log();
-    node.metrics().attach_process(move || Process::text(started));
-    etcd_pages.arrived(node.gateway());
+    node.metrics().attach_process(move || ProcessMetrics::text(started));
+    etcd_pages.set_running(node.gateway());
     rest.arrived(node.gateway());
     console.arrived(node.gateway());
     // Last, so that every page of a node that says it is ready can be used.

@@ -52,11 +52,11 @@ struct Queue {
     /// Lines that were lost since their number was last logged.
     lost: u64,
     is_writing: bool,
-    repeats: HashMap<Identifier, Repeats>,
+    repeats: HashMap<Identifier, RepeatedWarnings>,
 }
 
 /// The warnings from one call site, within one window.
-struct Repeats {
+struct RepeatedWarnings {
     since: Instant,
     suppressed: u64,
     written: u64,
@@ -75,7 +75,7 @@ impl Queue {
 
     /// Queues a warning, or only counts it after [`REPEATS_MAX`] from its call site in this window.
     fn push_warning(&mut self, call_site: Identifier, line: Vec<u8>, now: Instant) {
-        let new = || Repeats { since: now, suppressed: 0, written: 0, last: Vec::new() };
+        let new = || RepeatedWarnings { since: now, suppressed: 0, written: 0, last: Vec::new() };
         let repeats = self.repeats.entry(call_site).or_insert_with(new);
         if repeats.written < REPEATS_MAX {
             repeats.written += 1;
@@ -88,7 +88,8 @@ impl Queue {
 
     /// Queues a summary of the lines that were suppressed in the windows that have ended.
     fn summarize(&mut self, now: Instant) {
-        let is_over = |repeats: &Repeats| now.saturating_duration_since(repeats.since) >= WINDOW;
+        let is_over =
+            |repeats: &RepeatedWarnings| now.saturating_duration_since(repeats.since) >= WINDOW;
         let over: Vec<_> = self.repeats.extract_if(|_, repeats| is_over(repeats)).collect();
         for (_, repeats) in over.into_iter().filter(|(_, repeats)| repeats.suppressed > 0) {
             let count = repeats.suppressed;

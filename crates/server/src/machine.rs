@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use holdfast_env::real::{RealDisk, RealEntropy};
 use holdfast_env::{Ballast, Disk};
-use holdfast_node::config::{Config, Machine};
+use holdfast_node::config::{Config, MachineResources};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// File descriptors a node wants: tables, segments, connections.
@@ -27,8 +27,8 @@ const COPY_ON_WRITE: [(u64, &str); 3] =
     [(0x9123_683e, "btrfs"), (0x2fc1_2fc1, "ZFS"), (0xca45_1a4e, "bcachefs")];
 
 /// Returns the resources that this process may use.
-pub(crate) fn machine() -> Machine {
-    Machine { memory_bytes: memory_bytes(Path::new("/")), files: Some(files()) }
+pub(crate) fn machine() -> MachineResources {
+    MachineResources { memory_bytes: memory_bytes(Path::new("/")), files: Some(files()) }
 }
 
 /// Returns the number of file descriptors that the process may have, after raising its limit as

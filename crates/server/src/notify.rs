@@ -41,7 +41,7 @@ pub(crate) enum Phase {
 pub(crate) struct Notifier {
     /// Provides the node's readiness.
     node: Arc<dyn Source>,
-    manager: Option<RefCell<Manager>>,
+    manager: Option<RefCell<ServiceManager>>,
 }
 
 impl Notifier {
@@ -52,7 +52,7 @@ impl Notifier {
             let warn = |error: &io::Error| {
                 tracing::warn!(?address, %error, "cannot use {VARIABLE}; sending no notifications");
             };
-            Manager::at(&address).inspect_err(warn).ok()
+            ServiceManager::at(&address).inspect_err(warn).ok()
         });
         Self { node, manager: manager.map(RefCell::new) }
     }
@@ -67,7 +67,7 @@ impl Notifier {
     }
 
     /// Reports every change of the text of `/readyz`.
-    pub(crate) async fn follow(&self) -> Infallible {
+    pub(crate) async fn report_changes(&self) -> Infallible {
         let Some(manager) = &self.manager else { return std::future::pending().await };
         loop {
             manager.borrow_mut().update(&readiness(&*self.node));
@@ -77,7 +77,7 @@ impl Notifier {
 }
 
 /// The socket of the manager, and what has been sent to it.
-struct Manager {
+struct ServiceManager {
     socket: UnixDatagram,
     address: SocketAddr,
     phase: Phase,
@@ -87,7 +87,7 @@ struct Manager {
     is_failing: bool,
 }
 
-impl Manager {
+impl ServiceManager {
     /// Prepares to send to `address`: an absolute path, or `@` and an abstract name.
     fn at(address: &OsStr) -> io::Result<Self> {
         let address = match address.as_bytes() {
@@ -146,7 +146,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notify");
         let socket = bind(&path);
-        let mut manager = Manager::at(path.as_os_str()).unwrap();
+        let mut manager = ServiceManager::at(path.as_os_str()).unwrap();
         for phase in [Phase::Starting, Phase::Running, Phase::Stopping] {
             manager.phase = phase;
             manager.update("ok\nMAINPID=1\n");
@@ -160,7 +160,7 @@ mod tests {
     fn ready_is_sent_again_after_the_socket_was_missing_or_full() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notify");
-        let mut manager = Manager::at(path.as_os_str()).unwrap();
+        let mut manager = ServiceManager::at(path.as_os_str()).unwrap();
         manager.update("missing");
         assert!(manager.is_failing);
         let socket = bind(&path);
@@ -179,7 +179,7 @@ mod tests {
     #[test]
     fn address_of_another_kind_is_refused() {
         for address in ["relative", "vsock:2:1", &"/long".repeat(40)] {
-            assert!(Manager::at(address.as_ref()).is_err(), "{address}");
+            assert!(ServiceManager::at(address.as_ref()).is_err(), "{address}");
         }
     }
 }

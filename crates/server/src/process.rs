@@ -17,15 +17,15 @@ use rustix::process::{Resource, getrlimit};
 const END: &str = "# EOF\n";
 
 /// Wraps the node's source of metrics and health, and appends the metrics of the process.
-pub(crate) struct Process {
+pub(crate) struct ProcessMetrics {
     /// The node's `Source`. `Arrival` is a placeholder that also responds while the node starts.
     node: Arc<Arrival>,
     /// The wall clock at the start.
     started: Duration,
 }
 
-impl Process {
-    /// Creates the pages of `node`, whose process began when the wall clock showed `started`.
+impl ProcessMetrics {
+    /// Wraps `node`, whose process began when the wall clock showed `started`.
     pub(crate) fn new(node: Arc<Arrival>, started: Duration) -> Self {
         Self { node, started }
     }
@@ -64,7 +64,7 @@ impl Process {
     }
 }
 
-impl Source for Process {
+impl Source for ProcessMetrics {
     /// Classifies the caller by the credentials in the HTTP request `head`.
     fn audience(&self, head: &Parts) -> Audience {
         self.node.audience(head)

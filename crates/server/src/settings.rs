@@ -40,11 +40,11 @@ pub(crate) fn load(arguments: &Arguments) -> anyhow::Result<(Config, Vec<String>
     };
     let warnings = sources.warnings();
     // A variable that was ignored may be the reason for the error.
-    let explained = |error: String| {
+    let map_timeout = |error: String| {
         let warnings = warnings.iter().map(|warning| format!("\nholdfastd: warning: {warning}"));
         anyhow::Error::msg(warnings.fold(error, |text, line| text + &line))
     };
-    let config = checked(&sources).map_err(explained)?;
+    let config = checked(&sources).map_err(map_timeout)?;
     Ok((config, warnings))
 }
 

@@ -55,11 +55,11 @@ pub(crate) fn empty() {
 }
 
 /// mimalloc behind the cache of the calling thread, if that has one.
-pub(crate) struct Cached;
+pub(crate) struct CachingAllocator;
 
 // SAFETY: a block comes from mimalloc, with the layout that was asked for or with the length of its
 // class. mimalloc aligns blocks of these lengths to `ALIGNMENT`. A cached block has no other owner.
-unsafe impl GlobalAlloc for Cached {
+unsafe impl GlobalAlloc for CachingAllocator {
     // Not inlined, so that `bench/profile/counts` can count the calls.
     #[inline(never)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
@@ -252,19 +252,19 @@ mod tests {
         let resize = |from: Layout, to: Layout| {
             // SAFETY: each block is used within its length, and freed once with its layout.
             unsafe {
-                let block = Cached.alloc(from);
+                let block = CachingAllocator.alloc(from);
                 check(block, from);
                 block.write_bytes(7, from.size());
-                let block = Cached.realloc(block, from, to.size());
+                let block = CachingAllocator.realloc(block, from, to.size());
                 check(block, to);
                 let kept = std::slice::from_raw_parts(block, from.size().min(to.size()));
                 assert!(kept.iter().all(|byte| *byte == 7), "{from:?} to {to:?}");
                 block.write_bytes(9, to.size());
-                Cached.dealloc(block, to);
-                let block = Cached.alloc_zeroed(to);
+                CachingAllocator.dealloc(block, to);
+                let block = CachingAllocator.alloc_zeroed(to);
                 check(block, to);
                 assert!(std::slice::from_raw_parts(block, to.size()).iter().all(|byte| *byte == 0));
-                Cached.dealloc(block, to);
+                CachingAllocator.dealloc(block, to);
             }
         };
         let all = || {

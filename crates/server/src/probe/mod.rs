@@ -49,13 +49,13 @@ fn probe(mut arguments: Arguments) -> Result<String> {
     arguments.sets.extend(UNUSED.map(str::to_owned));
     let (config, _) = load(&arguments)?;
     let addresses = addresses(&config.listen.http)?;
-    let (address, stream) = Timed::connect(&addresses, Instant::now() + TIME_LIMIT)?;
+    let (address, stream) = DeadlineStream::connect(&addresses, Instant::now() + TIME_LIMIT)?;
     let response = match config.tls.files() {
         Some(_) => tls::wrap(stream, address.ip()).and_then(|stream| get(stream, address)),
         None => get(stream, address),
     };
     let response = response.with_context(|| format!("cannot get /readyz from {address}"))?;
-    verdict(&response, address)
+    body_if_ok(&response, address)
 }
 
 /// Returns the addresses at which this machine reaches a port that listens on `listen`.
@@ -88,7 +88,7 @@ fn get(mut stream: impl Read + Write, address: SocketAddr) -> io::Result<String>
 }
 
 /// Returns the body of `response` if its status is 200.
-fn verdict(response: &str, address: SocketAddr) -> Result<String> {
+fn body_if_ok(response: &str, address: SocketAddr) -> Result<String> {
     let parts = response.strip_prefix("HTTP/1.").and_then(|rest| rest.split_once("\r\n\r\n"));
     match parts.and_then(|(head, body)| Some((head.split_whitespace().nth(1)?, body))) {
         Some(("200", body)) => Ok(body.to_owned()),
@@ -102,12 +102,12 @@ fn verdict(response: &str, address: SocketAddr) -> Result<String> {
 }
 
 /// A connection on which all reads and writes share one deadline.
-struct Timed {
+struct DeadlineStream {
     stream: TcpStream,
     deadline: Instant,
 }
 
-impl Timed {
+impl DeadlineStream {
     /// Connects to the first of `addresses` that accepts.
     fn connect(addresses: &[SocketAddr], deadline: Instant) -> Result<(SocketAddr, Self)> {
         let mut problems = Vec::new();
@@ -125,17 +125,17 @@ impl Timed {
     }
 }
 
-impl Read for Timed {
+impl Read for DeadlineStream {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.stream.set_read_timeout(Some(left(self.deadline)?))?;
-        self.stream.read(buffer).map_err(explained)
+        self.stream.read(buffer).map_err(map_timeout)
     }
 }
 
-impl Write for Timed {
+impl Write for DeadlineStream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.stream.set_write_timeout(Some(left(self.deadline)?))?;
-        self.stream.write(bytes).map_err(explained)
+        self.stream.write(bytes).map_err(map_timeout)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -150,7 +150,7 @@ fn left(deadline: Instant) -> io::Result<Duration> {
 }
 
 /// Replaces the error by which a socket reports its timeout.
-fn explained(error: io::Error) -> io::Error {
+fn map_timeout(error: io::Error) -> io::Error {
     if error.kind() == io::ErrorKind::WouldBlock { timed_out() } else { error }
 }
 
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn only_status_200_is_ready() {
-        let judge = |response| verdict(response, (Ipv4Addr::LOCALHOST, 7).into());
+        let judge = |response| body_if_ok(response, (Ipv4Addr::LOCALHOST, 7).into());
         assert_eq!(judge("HTTP/1.1 200 OK\r\na: b\r\n\r\nok\n").unwrap(), "ok\n");
         let unready = judge("HTTP/1.1 503 Unavailable\r\n\r\nwhy").unwrap_err();
         assert_eq!(unready.to_string(), "not ready: why");
@@ -189,7 +189,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let stream = TcpStream::connect(address).unwrap();
-        let timed = Timed { stream, deadline: Instant::now() + Duration::from_millis(20) };
+        let timed = DeadlineStream { stream, deadline: Instant::now() + Duration::from_millis(20) };
         assert_eq!(get(timed, address).unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 }
