@@ -75,7 +75,7 @@ impl Admission {
 
     /// Waits until the caller may work through its backlog, such as expired keys. The ranges of a
     /// node do so one at a time, in order of arrival.
-    pub async fn backlog_turn(&self) -> MutexGuard<'_, ()> {
+    pub async fn lock_backlog(&self) -> MutexGuard<'_, ()> {
         self.backlog.lock().await
     }
 

@@ -19,7 +19,7 @@ use holdfast_kv::{Command, Outcome};
 use holdfast_runtime::{Deadline, sleep, timeout};
 
 use crate::leadership::{IDLE_WAIT_MAX, LeaderInfo, Role};
-use crate::replica::Inner;
+use crate::replica::ReplicaState;
 
 /// Keys removed by one `Expire`: a fraction of a millisecond of apply, which clients'
 /// commands wait for.
@@ -59,8 +59,8 @@ const SNAPSHOT_NOTED_MAX: Duration = Duration::from_secs(1);
 /// snapshot. It applies while the journal (the node's shared log) is less than half full.
 const LOG_TAIL_BYTES: u64 = 1 << 20;
 
-/// Stops the replica once it is corrupt, or cannot continue. `inner` is the replica's shared state.
-pub(crate) async fn end_on_failure(inner: Arc<Inner>) {
+/// Stops the replica once it is corrupt, or cannot continue.
+pub(crate) async fn end_on_failure(inner: Arc<ReplicaState>) {
     inner.health.ended.notified().await;
     if inner.is_only_voter() {
         let range = inner.options.range;
@@ -76,7 +76,7 @@ pub(crate) async fn end_on_failure(inner: Arc<Inner>) {
 }
 
 /// Proposes `Expire` whenever something is due, while this replica leads.
-pub(crate) async fn expire(inner: Arc<Inner>) {
+pub(crate) async fn expire(inner: Arc<ReplicaState>) {
     let mut leader = inner.leadership.watch();
     loop {
         if leader.wait_for(|info| info.role == Role::Leader).await.is_err() {
@@ -97,7 +97,7 @@ pub(crate) async fn expire(inner: Arc<Inner>) {
             let due_ms = inner.progress.due_ms();
             if due_ms > now_ms {
                 // Nothing is overdue, so the leader of this term may serve reads.
-                inner.leadership.settle(term);
+                inner.leadership.mark_ready_for_reads(term);
                 let wait = Duration::from_millis(due_ms - now_ms).min(DUE_SLEEP_MAX);
                 tokio::select! {
                     () = sleep(wait) => {}
@@ -118,7 +118,7 @@ pub(crate) async fn expire(inner: Arc<Inner>) {
 
 /// Waits until a new leader's clock runs and it has applied the log of earlier terms. Only then
 /// does its state show what is due: followers learn of a commit after the client does.
-async fn begin_term(inner: &Inner) {
+async fn begin_term(inner: &ReplicaState) {
     let last = inner.journal.log_state(inner.group).last.map_or(0, |last| last.index);
     inner.leadership.start_clock(IDLE_WAIT_MAX).await;
     // `defect!` is true only if a test enables a seeded bug, in which a new leader does not wait
@@ -132,9 +132,9 @@ async fn begin_term(inner: &Inner) {
 /// Runs one `Expire` under the node's backlog lock, and then pauses to leave the node to other
 /// work. The lock, which is held during the pause, lets only one range of the node work on its
 /// backlog at a time. Returns whether there is more to remove.
-async fn expire_of_backlog(inner: &Inner) -> bool {
+async fn expire_of_backlog(inner: &ReplicaState) -> bool {
     let backlog_lock = tokio::select! {
-        backlog_lock = inner.admission.backlog_turn() => backlog_lock,
+        backlog_lock = inner.admission.lock_backlog() => backlog_lock,
         () = urgent(inner) => return expire_once(inner).await,
     };
     let begin = inner.clock.monotonic();
@@ -151,7 +151,7 @@ async fn expire_of_backlog(inner: &Inner) -> bool {
 }
 
 /// Returns by how much the oldest item that is due is late.
-fn lateness(inner: &Inner) -> Duration {
+fn lateness(inner: &ReplicaState) -> Duration {
     let due_ms = inner.progress.due_ms();
     Duration::from_millis(inner.leadership.stamp_ms().unwrap_or(0).saturating_sub(due_ms))
 }
@@ -166,7 +166,7 @@ fn pause_after(took: Duration, late: Duration) -> Duration {
 
 /// Completes when an `Expire` can wait neither for other ranges' backlogs nor for the end of a
 /// pause.
-async fn urgent(inner: &Inner) {
+async fn urgent(inner: &ReplicaState) {
     tokio::select! {
         () = urgent_due(inner) => {}
         () = inner.progress.clock_wanted.notified() => {}
@@ -174,7 +174,7 @@ async fn urgent(inner: &Inner) {
 }
 
 /// Completes when a lease, a lock or a session is due, or when this replica no longer leads.
-async fn urgent_due(inner: &Inner) {
+async fn urgent_due(inner: &ReplicaState) {
     while let Some(now_ms) = inner.leadership.stamp_ms() {
         match inner.reader.next_urgent_due_ms() {
             Ok(due) if due.is_none_or(|due_ms| due_ms > now_ms) => sleep(URGENT_POLL).await,
@@ -185,14 +185,14 @@ async fn urgent_due(inner: &Inner) {
 }
 
 /// Runs one `Expire`; returns whether there is more to remove.
-async fn expire_once(inner: &Inner) -> bool {
+async fn expire_once(inner: &ReplicaState) -> bool {
     let command = Command::single(Expire { keys_max: EXPIRE_KEYS_MAX });
     let term = inner.leadership.info().term;
     let deadline = Deadline::after(PROPOSAL_MAX);
     match Box::pin(inner.proposer.submit(&command, deadline)).await {
         Ok(committed) => {
             inner.progress.refresh_due(&inner.reader);
-            inner.leadership.settle(term);
+            inner.leadership.mark_ready_for_reads(term);
             return matches!(committed.outcomes.first(), Some(Outcome::Expired { more: true, .. }));
         }
         Err(error) => {
@@ -211,7 +211,7 @@ fn until_check(now: Duration, interval: Duration) -> Duration {
 
 /// Proposes `Compact` as the range's history setting allows, while this replica leads. At the same
 /// interval it keeps the lag of range time in the log current, while any data can expire.
-pub(crate) async fn compact(inner: Arc<Inner>) {
+pub(crate) async fn compact(inner: Arc<ReplicaState>) {
     loop {
         sleep(until_check(inner.clock.monotonic(), COMPACT_EVERY)).await;
         if inner.progress.due_ms() != u64::MAX && inner.leadership.has_unrecorded_lag() {
@@ -231,7 +231,7 @@ pub(crate) async fn compact(inner: Arc<Inner>) {
 }
 
 /// Purges log that is durable and that no replica needs, on leader and followers alike.
-pub(crate) async fn purge(inner: Arc<Inner>) {
+pub(crate) async fn purge(inner: Arc<ReplicaState>) {
     loop {
         sleep(until_check(inner.clock.monotonic(), PURGE_EVERY)).await;
         if !defect!(STAGED_PARTS_KEPT) {
@@ -254,7 +254,7 @@ pub(crate) async fn purge(inner: Arc<Inner>) {
 }
 
 /// Returns the last index that may be purged; `None` if none may.
-pub(crate) fn purgeable(inner: &Inner) -> Option<u64> {
+pub(crate) fn purgeable(inner: &ReplicaState) -> Option<u64> {
     let durable = if defect!(PURGE_BEFORE_DURABLE) {
         inner.reader.point().index.0
     } else {
@@ -268,7 +268,10 @@ pub(crate) fn purgeable(inner: &Inner) -> Option<u64> {
 }
 
 /// Reports to openraft that everything up to `upto` is durable, then requests the purge.
-pub(crate) async fn purge_to(inner: &Inner, upto: u64) -> Result<(), crate::raft::types::Fatal> {
+pub(crate) async fn purge_to(
+    inner: &ReplicaState,
+    upto: u64,
+) -> Result<(), crate::raft::types::Fatal> {
     inner.raft.trigger().snapshot().await?;
     let noted = async {
         let mut metrics = inner.raft.data_metrics();

@@ -52,11 +52,11 @@ pub struct Deps {
     /// Called when the disk can no longer be trusted: must exit the process.
     pub fatal: FatalHook,
     /// Called when a read has failed at a bad sector. The replica runs until it is replaced.
-    pub bad_sector: SectorHook,
+    pub bad_sector: BadSectorHook,
 }
 
 /// Reports a bad sector in the files of a replica, with a description.
-pub type SectorHook = Arc<dyn Fn(&str) + Send + Sync>;
+pub type BadSectorHook = Arc<dyn Fn(&str) + Send + Sync>;
 
 /// Threads of [`ApplyPools::bulk`]. They bound the memory of such batches however many keyspaces
 /// there are. A range uses one at a time, so it never makes another wait by itself.

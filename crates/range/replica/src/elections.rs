@@ -39,7 +39,7 @@ use crate::membership::votes;
 use crate::peers::PeerAddress;
 use crate::raft::convert;
 use crate::raft::types::TypeConfig;
-use crate::replica::Inner;
+use crate::replica::ReplicaState;
 
 /// Pause between the quick campaigns of two voters, so that they do not split the vote.
 const QUICK_STAGGER: Duration = Duration::from_millis(60);
@@ -70,12 +70,12 @@ const DISK_HANGS: &str = "the disk is not responding";
 
 /// The nodes whose connection is lost. Each loss has a number, to distinguish it from the next.
 #[derive(Default)]
-pub(crate) struct Losses {
+pub(crate) struct LostNodes {
     nodes: BTreeMap<NodeId, u64>,
     count: u64,
 }
 
-impl Losses {
+impl LostNodes {
     /// Records that `node` is lost. Returns the number of the loss, unless it was lost already.
     pub(crate) fn begin(&mut self, node: NodeId) -> Option<u64> {
         self.count += 1;
@@ -93,9 +93,8 @@ impl Losses {
     }
 }
 
-/// Copies openraft's view of the leader and the members to `inner`, the replica's shared state,
-/// until openraft stops.
-pub(crate) async fn follow(inner: Arc<Inner>) {
+/// Copies openraft's view of the leader and the members to `inner`, until openraft stops.
+pub(crate) async fn follow(inner: Arc<ReplicaState>) {
     let mut metrics = inner.raft.server_metrics();
     let own = inner.options.replica;
     loop {
@@ -165,7 +164,7 @@ fn info_of(metrics: &RaftServerMetrics<TypeConfig>) -> LeaderInfo {
 ///
 /// A replica that never voted has granted no lease, and the only voter of a range has no peer to
 /// wait for: both may campaign at once.
-pub(crate) async fn begin_campaigning(inner: Arc<Inner>) {
+pub(crate) async fn begin_campaigning(inner: Arc<ReplicaState>) {
     if !inner.is_only_voter() && inner.may_have_granted_lease {
         sleep(inner.options.timings.boot_delay()).await;
     }
@@ -183,7 +182,7 @@ pub(crate) async fn begin_campaigning(inner: Arc<Inner>) {
 /// All voters get the same signal. They campaign one after another, and the pre-vote refuses a
 /// voter whose log is behind, so the most up-to-date one wins. `loss` is the number of the signal:
 /// a later one has its own campaign.
-pub(crate) async fn campaign_quickly(inner: Arc<Inner>, lost: NodeId, loss: u64) {
+pub(crate) async fn campaign_quickly(inner: Arc<ReplicaState>, lost: NodeId, loss: u64) {
     let before = inner.leadership.info();
     let still_lost = |info: LeaderInfo| {
         info.term == before.term
@@ -202,7 +201,7 @@ pub(crate) async fn campaign_quickly(inner: Arc<Inner>, lost: NodeId, loss: u64)
     let mut attempts = 0;
     while attempts < QUICK_ATTEMPTS_MAX && still_lost(inner.leadership.info()) {
         // Any message of the leader may be its last one, and postpones the campaigns of all voters.
-        let remaining = campaign_delay.saturating_sub(inner.unheard_for());
+        let remaining = campaign_delay.saturating_sub(inner.since_leader_contact());
         if !remaining.is_zero() {
             sleep(remaining).await;
             continue;
@@ -216,7 +215,7 @@ pub(crate) async fn campaign_quickly(inner: Arc<Inner>, lost: NodeId, loss: u64)
 }
 
 /// Transfers leadership to the voter on `to`, or to the most up-to-date one.
-pub(crate) async fn transfer(inner: &Inner, to: Option<NodeId>) -> Result<ReplicaId> {
+pub(crate) async fn transfer(inner: &ReplicaState, to: Option<NodeId>) -> Result<ReplicaId> {
     tokio::select! {
         biased;
         ended = transfer_to_successor(inner, to) => ended,
@@ -230,7 +229,7 @@ pub(crate) async fn transfer(inner: &Inner, to: Option<NodeId>) -> Result<Replic
 /// A leader in a transfer sends no heartbeats, so it learns of its successor only from that one's
 /// messages. If the successor cannot connect to this node, none arrives, and this replica would
 /// consider itself the leader for as long as that lasts.
-async fn poll_for_successor(inner: &Inner) -> ReplicaId {
+async fn poll_for_successor(inner: &ReplicaState) -> ReplicaId {
     let term = inner.leadership.info().term;
     loop {
         sleep(SUCCESSOR_POLL).await;
@@ -255,7 +254,7 @@ async fn poll_for_successor(inner: &Inner) -> ReplicaId {
 }
 
 /// Returns the other voters with their nodes.
-fn other_voters(inner: &Inner) -> Vec<(ReplicaId, NodeId)> {
+fn other_voters(inner: &ReplicaState) -> Vec<(ReplicaId, NodeId)> {
     let metrics = inner.raft.server_metrics();
     let metrics = metrics.borrow_watched();
     let membership = metrics.membership_config.membership();
@@ -264,13 +263,13 @@ fn other_voters(inner: &Inner) -> Vec<(ReplicaId, NodeId)> {
 }
 
 /// Returns the vote of the member `id` if a quorum confirms that it leads.
-async fn vote_if_leader(inner: &Inner, id: ReplicaId, node: NodeId) -> Option<peer::Vote> {
+async fn vote_if_leader(inner: &ReplicaState, id: ReplicaId, node: NodeId) -> Option<peer::Vote> {
     let asked = inner.network.peers.read_index(&inner.network.address(id, node), TRANSFER_REPEAT);
     let confirmed = asked.await.ok()?.log_id.filter(|confirmed| confirmed.leader == id.0)?;
     Some(peer::Vote { term: confirmed.term, node: id.0, committed: true })
 }
 
-async fn transfer_to_successor(inner: &Inner, to: Option<NodeId>) -> Result<ReplicaId> {
+async fn transfer_to_successor(inner: &ReplicaState, to: Option<NodeId>) -> Result<ReplicaId> {
     let late = |_| Error::Timeout("no other voter is both reachable and caught up");
     let syncs = inner.disk_wait.sync_allowance();
     let chosen = timeout(TRANSFER_MAX + syncs, choose(inner, to)).await.map_err(late)??;
@@ -285,7 +284,7 @@ async fn transfer_to_successor(inner: &Inner, to: Option<NodeId>) -> Result<Repl
 }
 
 /// Returns the voter to transfer leadership to, once there is one that responds.
-async fn choose(inner: &Inner, to: Option<NodeId>) -> Result<ReplicaId> {
+async fn choose(inner: &ReplicaState, to: Option<NodeId>) -> Result<ReplicaId> {
     let end = inner.network.tail.end();
     let strict_until = Deadline::after(TRANSFER_MAX / 2);
     let mut unresponsive = None;
@@ -321,8 +320,8 @@ async fn choose(inner: &Inner, to: Option<NodeId>) -> Result<ReplicaId> {
 ///
 /// A leader that no quorum has acknowledged within its lease sends nothing: its followers could not
 /// elect another while they hear from it.
-async fn accepts_heartbeat(inner: &Inner, to: ReplicaId) -> bool {
-    if !inner.network.acks.is_followed() {
+async fn accepts_heartbeat(inner: &ReplicaState, to: ReplicaId) -> bool {
+    if !inner.network.acks.has_recent_quorum() {
         return false;
     }
     let Some((address, heartbeat)) = heartbeat(inner, to) else { return false };
@@ -335,7 +334,7 @@ async fn accepts_heartbeat(inner: &Inner, to: ReplicaId) -> bool {
 
 /// Returns the heartbeat that openraft would send to a member; `None` if this replica does not
 /// lead, or does not know what the member holds.
-fn heartbeat(inner: &Inner, to: ReplicaId) -> Option<(PeerAddress, peer::AppendRequest)> {
+fn heartbeat(inner: &ReplicaState, to: ReplicaId) -> Option<(PeerAddress, peer::AppendRequest)> {
     let clock_ms = (inner.network.time)();
     // From one state of openraft: what the member has matched is in the log of that term's leader.
     let metrics = inner.raft.metrics();
@@ -368,7 +367,7 @@ fn heartbeat(inner: &Inner, to: ReplicaId) -> Option<(PeerAddress, peer::AppendR
 /// But openraft orders the votes of a term by id, so a leader steps down when it learns of a
 /// candidate with a higher one. Therefore the voters are asked in the order of their ids.
 async fn request_takeover(
-    inner: &Inner,
+    inner: &ReplicaState,
     to: Option<NodeId>,
     mut chosen: ReplicaId,
 ) -> Result<ReplicaId> {
@@ -407,7 +406,7 @@ async fn request_takeover(
 /// With `end`, the voter must hold the log up to there, and lack few bytes of the rest. A voter
 /// whose disk hangs never gets there, and would leave the range without a leader.
 fn successor(
-    inner: &Inner,
+    inner: &ReplicaState,
     to: Option<NodeId>,
     end: Option<u64>,
     asked: Option<ReplicaId>,

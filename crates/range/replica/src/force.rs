@@ -32,7 +32,7 @@ use crate::deps::Deps;
 use crate::error::{Error, Result};
 use crate::health::Health;
 use crate::leadership::LastStamp;
-use crate::raft::types::{Encoded, LeaderId, Membership, Payload, RaftNode, Vote};
+use crate::raft::types::{EncodedCommands, LeaderId, Membership, Payload, RaftNode, Vote};
 use crate::raft::{codec, log_store};
 use crate::replica::Replica;
 use crate::split::seed::SEARCH_BYTES_MAX;
@@ -62,11 +62,11 @@ impl Replica {
         if self.is_leader() && inner.is_only_voter() {
             return Some(Duration::ZERO);
         }
-        let has_heard = inner.heard_at_nanos.load(Ordering::Acquire) != 0;
+        let has_heard = inner.leader_contact_nanos.load(Ordering::Acquire) != 0;
         let end = inner.journal.log_state(inner.group).last.map_or(0, |last| last.index);
         // Whether the log has every entry that a leader has reported as committed.
-        let is_level = end >= inner.heard_commit.load(Ordering::Relaxed);
-        let as_follower = (has_heard && is_level).then(|| inner.unheard_for());
+        let is_level = end >= inner.leader_commit_index.load(Ordering::Relaxed);
+        let as_follower = (has_heard && is_level).then(|| inner.since_leader_contact());
         as_follower.into_iter().chain(inner.network.acks.last_ago()).min()
     }
 
@@ -278,7 +278,7 @@ fn entries(
     let alone = alone.map_err(|error| Error::Membership(error.to_string()))?;
     // The state machine expects no command at index 0.
     let blank = last.is_none().then_some(Payload::Blank);
-    let payloads = [Payload::Normal(Encoded(envelope)), Payload::Membership(alone)];
+    let payloads = [Payload::Normal(EncodedCommands(envelope)), Payload::Membership(alone)];
     let indexes = last.map_or(0, |last| last.index + 1)..;
     let entry = |(index, payload)| Entry {
         position: LogPosition { term, leader: group.replica.0, index },
@@ -307,7 +307,7 @@ mod tests {
         };
         let split = |index, planned_on| {
             let split = Split { planned_on, ..Split::default() };
-            entry(index, Payload::Normal(Encoded(Envelope::pack_split(0, None, &split))))
+            entry(index, Payload::Normal(EncodedCommands(Envelope::pack_split(0, None, &split))))
         };
         let voter = BTreeMap::from([(ReplicaId(1), RaftNode(NodeId(1)))]);
         let membership = Membership::new(vec![[ReplicaId(1)].into()], voter).unwrap();

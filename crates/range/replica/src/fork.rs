@@ -50,7 +50,7 @@ const SEARCHED_ENTRIES_MAX: u64 = 4;
 type LeaderId = (u64, u64);
 
 /// Compares the log of one replica with those of its peers.
-pub(crate) struct Forks {
+pub(crate) struct ForkDetector {
     group: GroupId,
     /// The node's write-ahead log, which holds the Raft log of `group`.
     journal: Arc<Journal>,
@@ -58,20 +58,20 @@ pub(crate) struct Forks {
     reader: Reader,
     health: Arc<Health>,
     /// A lock, since several tasks of the replica use it.
-    compared: Mutex<Option<Compared>>,
+    compared: Mutex<Option<ComparedLeader>>,
     /// The committed index at which a vote was first not counted, and the node of that voter.
     conflict: Mutex<Option<(u64, NodeId)>>,
 }
 
 /// The latest leader whose messages were compared since the replica was opened.
 #[derive(Clone, Copy, Debug)]
-struct Compared {
+struct ComparedLeader {
     leader: LeaderId,
     /// The highest index in those messages.
     index: u64,
     /// Whether this replica has committed an entry that one of them contained. The leader's later
     /// entries then cannot differ.
-    is_settled: bool,
+    is_verified: bool,
 }
 
 impl Replica {
@@ -81,7 +81,7 @@ impl Replica {
     }
 }
 
-impl Forks {
+impl ForkDetector {
     pub(crate) fn new(group: GroupId, deps: &Deps, reader: Reader, health: Arc<Health>) -> Self {
         Self {
             group,
@@ -126,7 +126,7 @@ impl Forks {
         let index = entries.clone().next_back().or(request.prev).map_or(0, |id| id.index);
         if let Some(known) = self.compared.lock().as_mut()
             && known.leader == leader
-            && known.is_settled
+            && known.is_verified
             && request.runs.is_empty()
         {
             known.index = known.index.max(index);
@@ -147,7 +147,7 @@ impl Forks {
     /// Compares the header of a snapshot with this replica's log.
     ///
     /// # Errors
-    /// As [`Forks::check_append`].
+    /// As [`ForkDetector::check_append`].
     pub(crate) fn check_snapshot(&self, header: &peer::SnapshotHeader) -> Result<()> {
         let leader = header.vote.map_or_else(LeaderId::default, |vote| (vote.term, vote.node));
         if !self.accepts(leader) {
@@ -162,7 +162,7 @@ impl Forks {
     pub(crate) fn allows_read(&self, id: peer::LogId) -> bool {
         let leader = (id.term, id.leader);
         let compared = self.compared.lock().filter(|known| known.leader == leader);
-        if compared.is_some_and(|known| known.is_settled && known.index >= id.index) {
+        if compared.is_some_and(|known| known.is_verified && known.index >= id.index) {
             return true;
         }
         let Some(committed) = self.committed() else { return true };
@@ -231,8 +231,8 @@ impl Forks {
         let before = compared.filter(|known| known.leader == leader).map_or(0, |known| known.index);
         // Entries beyond those that the leader has sent may stem from its twin.
         let end = self.journal.log_state(self.group).last.map_or(0, |last| last.index);
-        let is_settled = committed.is_some_and(|it| leader_of(it) == leader) && end <= before;
-        *compared = Some(Compared { leader, index: before.max(index), is_settled });
+        let is_verified = committed.is_some_and(|it| leader_of(it) == leader) && end <= before;
+        *compared = Some(ComparedLeader { leader, index: before.max(index), is_verified });
         Ok(())
     }
 

@@ -20,17 +20,17 @@ const YIELDS_MIN: usize = 2;
 const IDLE_YIELD: Duration = Duration::from_micros(20);
 /// Longest time yielded to other tasks while they are busy; of the order of a sync, which a command
 /// that comes too late has to wait for.
-const GATHER_MAX: Duration = Duration::from_micros(1_500);
+const YIELD_TIME_MAX: Duration = Duration::from_micros(1_500);
 
-/// Yields to other tasks until they have nothing to do, for at most [`GATHER_MAX`] and the yield
-/// that exceeds it.
-pub(crate) async fn gather(clock: &dyn Clock) {
+/// Yields to other tasks until they have nothing to do, for at most [`YIELD_TIME_MAX`] and the
+/// yield that exceeds it.
+pub(crate) async fn yield_until_idle(clock: &dyn Clock) {
     for _ in 0..YIELDS_MIN {
         yield_now().await;
     }
     let began = clock.monotonic();
     let mut last = began;
-    while last.saturating_sub(began) < GATHER_MAX {
+    while last.saturating_sub(began) < YIELD_TIME_MAX {
         yield_now().await;
         let now = clock.monotonic();
         if now.saturating_sub(last) < IDLE_YIELD {

@@ -22,7 +22,7 @@ use std::sync::{Arc, OnceLock};
 use holdfast_journal::{GroupId, Journal};
 use tokio::sync::Notify;
 
-use crate::deps::{FatalHook, SectorHook};
+use crate::deps::{BadSectorHook, FatalHook};
 use crate::membership::votes;
 use crate::raft::types::StoredMembership;
 
@@ -58,7 +58,7 @@ pub(crate) struct Health {
     /// Exits the process.
     fatal: FatalHook,
     /// Reports an unreadable sector to the node, so that the replica is replaced.
-    bad_sector: SectorHook,
+    bad_sector: BadSectorHook,
     failure: OnceLock<Failure>,
     /// Whether the replica has failed or was retired.
     is_over: AtomicBool,
@@ -73,7 +73,7 @@ impl Health {
         group: GroupId,
         journal: Arc<Journal>,
         fatal: FatalHook,
-        bad_sector: SectorHook,
+        bad_sector: BadSectorHook,
     ) -> Arc<Self> {
         Arc::new(Self {
             group,
@@ -89,7 +89,7 @@ impl Health {
     }
 
     /// Whether the replica may take part. Cost: one atomic load.
-    pub(crate) fn is_good(&self) -> bool {
+    pub(crate) fn is_healthy(&self) -> bool {
         !self.is_over.load(Ordering::Acquire)
     }
 

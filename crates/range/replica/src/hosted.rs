@@ -34,7 +34,8 @@ pub struct Hosted {
     pub group: GroupId,
     /// The stored description from which the replica was created.
     pub descriptor: ReplicaDescriptor,
-    /// Its range as of its creation. Splits change span and epoch: see [`Hosted::range_config`].
+    /// Its range as of its creation. Splits change span and epoch: see
+    /// [`HostedReplica::range_config`].
     pub range: RangeDescriptor,
     pub replica: Replica,
     /// The storage engine that holds its data.

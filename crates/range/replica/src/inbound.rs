@@ -6,13 +6,9 @@
 //! node's shared log), a committed history that differs from the leader's (a *fork*), and leader
 //! leases that openraft does not know of.
 //!
-//! Terms:
-//! * A *range* is the shard that the replica belongs to.
-//! * A *leader lease* is the time for which a voter has promised to elect no other leader.
-//! * A *sleeper* is the leader of an idle range, whose heartbeats bypass openraft.
-//! * Entries are *admitted* once the node has journal space and memory for them.
-//! * `Inner` is the state that a replica shares with its tasks, and `tail` tracks the end of its
-//!   log.
+//! A *range* is the shard that the replica belongs to. A *leader lease* is the time for which a
+//! voter has promised to elect no other leader. Entries are *admitted* once the node has journal
+//! space and memory for them.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -34,10 +30,10 @@ use crate::admission::{Reservation, journal_reserve};
 use crate::error::{Error, ReadError, Result};
 use crate::promises::{self, Promise};
 use crate::raft::late_commits::LateCommits;
-use crate::raft::snapshot::Incoming;
+use crate::raft::snapshot::IncomingSnapshot;
 use crate::raft::types::{AppendEntries, Fatal, Snapshot, VoteResponse};
 use crate::raft::{convert, runtime, snapshot};
-use crate::replica::{Inner, Replica};
+use crate::replica::{Replica, ReplicaState};
 use crate::rounds::READ_INDEX_MAX;
 
 /// Interval at which waiting entries check whether they are admitted.
@@ -63,7 +59,7 @@ impl Replica {
         requests: mpsc::Receiver<Box<peer::AppendRequest>>,
     ) -> BoxStream<'static, peer::AppendResponse> {
         let inner = self.inner.clone();
-        if !inner.health.is_good() {
+        if !inner.health.is_healthy() {
             return stream::empty().boxed();
         }
         let reservations = Reservations::default();
@@ -100,7 +96,7 @@ impl Replica {
             let clock_ms = request.clock_ms;
             let request = convert::append_from_wire(request)?;
             // Records the contact with the leader, and the time of the range's replicated clock.
-            self.inner.heard_from(&request, clock_ms);
+            self.inner.note_leader_append(&request, clock_ms);
             let inner = &self.inner;
             let appended =
                 runtime::scope(inner.context.clone(), inner.raft.append_entries(request));
@@ -108,11 +104,11 @@ impl Replica {
                 Ok(result) => convert::append_result_to_wire(&result),
                 Err(error) => convert::append_fatal_to_wire(error.to_string()),
             };
-            // The disk hangs if entries have waited for `disk_silence_max` without any sync.
+            // The disk hangs if entries have waited for `hang_timeout` without any sync.
             let tail = &inner.network.tail;
             let unsynced_for =
                 tail.unsynced_for(|| inner.journal.durable(), inner.clock.monotonic());
-            match unsynced_for >= inner.disk_wait.disk_silence_max()
+            match unsynced_for >= inner.disk_wait.hang_timeout()
                 && response.kind() == peer::append_response::Kind::Matched
             {
                 true => Err(Error::Stopped("it is waiting for the disk".into())),
@@ -153,7 +149,7 @@ impl Replica {
             }
             // The leader of an idle range sends heartbeats that bypass openraft.
             // Seeded bug: a follower votes against its idle leader.
-            let supports_leader = inner.supports_sleeper() && !defect!(SLEEPER_DEPOSED);
+            let supports_leader = inner.supports_idle_leader() && !defect!(SLEEPER_DEPOSED);
             if supports_leader && !is_transfer {
                 return Err(Error::Stopped("the leader is idle but still alive".into()));
             }
@@ -214,7 +210,7 @@ impl Replica {
     pub fn handle_read_index(&self, from: ReplicaId) -> BoxFuture<'_, peer::ReadIndexResponse> {
         Box::pin(async move {
             let inner = &self.inner;
-            let leads = inner.leadership.is_leader() && inner.health.is_good();
+            let leads = inner.leadership.is_leader() && inner.health.is_healthy();
             let found = match leads {
                 true if !inner.is_member(from) => Ok(Err(ReadError::NotMember)),
                 true => timeout(READ_INDEX_MAX, inner.rounds.join()).await,
@@ -274,16 +270,17 @@ impl Replica {
             let pool = area.pool().clone();
             let begin = move || -> Result<_> {
                 let generation = area.begin(&manifest, total_bytes, number)?;
-                Ok((generation, area.attend(generation)))
+                Ok((generation, area.transfer_guard(generation)))
             };
             let begun = pool.run(begin).await;
-            let (generation, presence) = begun.map_err(|e| Error::Stopped(e.to_string()))??;
-            Ok(SnapshotReceiver { inner, incoming, generation, _presence: presence })
+            let (generation, transfer_alive) =
+                begun.map_err(|e| Error::Stopped(e.to_string()))??;
+            Ok(SnapshotReceiver { inner, incoming, generation, _transfer_guard: transfer_alive })
         })
     }
 
     /// Checks and decodes the header of a snapshot for this replica.
-    fn incoming(&self, header: &peer::SnapshotHeader) -> Result<Incoming> {
+    fn incoming(&self, header: &peer::SnapshotHeader) -> Result<IncomingSnapshot> {
         let inner = &self.inner;
         inner.check_health()?;
         let options = &inner.options;
@@ -297,12 +294,12 @@ impl Replica {
             return Err(Error::Stopped("it is about to get its data from a split".into()));
         }
         inner.network.forks.check_snapshot(header)?;
-        Incoming::from_header(header)
+        IncomingSnapshot::from_header(header)
     }
 }
 
 fn requests_of(
-    inner: Arc<Inner>,
+    inner: Arc<ReplicaState>,
     requests: mpsc::Receiver<Box<peer::AppendRequest>>,
     reservations: Reservations,
 ) -> impl Stream<Item = AppendEntries> + Send + 'static {
@@ -316,7 +313,7 @@ fn requests_of(
         let clock_ms = request.clock_ms;
         match convert::append_from_wire(*request) {
             Ok(mut request) => {
-                inner.heard_from(&request, clock_ms);
+                inner.note_leader_append(&request, clock_ms);
                 late.hold_back(&mut request, inner.is_watched(), inner.clock.monotonic());
                 Some((request, (inner, requests, reservations, late)))
             }
@@ -348,12 +345,12 @@ fn read_error_info(error: &ReadError) -> ErrorInfo {
 
 /// The receiving end of one snapshot.
 pub struct SnapshotReceiver {
-    inner: Arc<Inner>,
-    incoming: Incoming,
+    inner: Arc<ReplicaState>,
+    incoming: IncomingSnapshot,
     /// The number of this transfer, which can write until a later transfer replaces it.
     generation: u64,
     /// Keeps the received data from being discarded while the sender pauses.
-    _presence: Arc<()>,
+    _transfer_guard: Arc<()>,
 }
 
 impl SnapshotReceiver {
@@ -376,10 +373,10 @@ impl SnapshotReceiver {
     /// [`Error::Malformed`] if chunks are missing, [`Error::Engine`], [`Error::Stopped`].
     pub fn finish(self) -> BoxFuture<'static, Result<peer::SnapshotResult>> {
         Box::pin(async move {
-            let Self { inner, incoming, generation, _presence } = self;
+            let Self { inner, incoming, generation, _transfer_guard } = self;
             let checked = inner.staging.finish_in_steps(generation).await;
             let checked = checked.inspect_err(|error| inner.log_staging(error))?;
-            inner.heard();
+            inner.note_leader_contact();
             let (staged, received_bytes) = checked.take()?;
             let payload = snapshot::SnapshotPayload::Staged(staged);
             let content = Snapshot { meta: incoming.meta, snapshot: payload };
@@ -394,7 +391,7 @@ impl SnapshotReceiver {
     }
 }
 
-impl Inner {
+impl ReplicaState {
     /// Logs a device error that occurs while a snapshot is received. The process continues: nothing
     /// depends on these files yet, and they are sent again.
     fn log_staging(&self, error: &Error) {
@@ -481,28 +478,28 @@ impl Inner {
 
     /// Refuses to read once the replica cannot be trusted.
     pub(crate) fn check_health_of_read(&self) -> std::result::Result<(), ReadError> {
-        if self.health.is_good() { Ok(()) } else { Err(ReadError::Stopped) }
+        if self.health.is_healthy() { Ok(()) } else { Err(ReadError::Stopped) }
     }
 
     /// Records a message of a leader and its range time, unless that leader is
     /// known to be deposed: its messages renew no lease, and must not keep a follower from
     /// looking for the current leader.
-    fn heard_from(&self, request: &AppendEntries, clock_ms: u64) {
+    fn note_leader_append(&self, request: &AppendEntries, clock_ms: u64) {
         let (term, leader) = (request.vote.leader_id.term, request.vote.leader_id.node_id);
         let committed = request.leader_commit.map_or(0, |id| id.index);
-        self.heard_commit.fetch_max(committed, Ordering::Relaxed);
+        self.leader_commit_index.fetch_max(committed, Ordering::Relaxed);
         let is_current = term >= self.leadership.info().term.0
             && self.leadership.note_leader(Term(term), leader);
         if is_current || defect!(DEPOSED_LEADER_HEARD) {
-            self.heard();
+            self.note_leader_contact();
             self.sleep.note_leader(false);
             self.leadership.note_leader_time(Term(term), clock_ms);
         }
     }
 
     /// Records that the leader sent a message just now.
-    pub(crate) fn heard(&self) {
+    pub(crate) fn note_leader_contact(&self) {
         let now = self.clock.monotonic().as_nanos();
-        self.heard_at_nanos.store(u64::try_from(now).unwrap_or(u64::MAX), Ordering::Release);
+        self.leader_contact_nanos.store(u64::try_from(now).unwrap_or(u64::MAX), Ordering::Release);
     }
 }

@@ -8,13 +8,14 @@
 //! exchange in which a quorum confirms the leader and its commit index.
 //!
 //! Some exported types belong to protocols that involve several ranges:
-//! * A split copies the range's data to a new range (`Seeding`, `StagedSeed`), which also inherits
-//!   its clock (`Heritage`).
-//! * A backup briefly holds back the commands of all ranges (`Gate`), to record one revision of
+//! * A split copies the range's data to a new range (`SeedAttempt`, `StagedSeed`), which also
+//!   inherits its clock (`InheritedState`).
+//! * A backup briefly holds back the commands of all ranges (`CutGate`), to record one revision of
 //!   each at the same instant (`Marked`).
 //! * A transaction across ranges locks keys, and other requests wait for these *claims*
-//!   (`ClaimWait`, `Waited`).
-//! * A recovery from a lost majority makes one replica the only member of its range (`Force`).
+//!   (`ClaimWait`, `ClaimWaitResult`).
+//! * A recovery from a lost majority makes one replica the only member of its range
+//!   (`ForcedRecovery`).
 //!
 //! | To follow | read |
 //! |---|---|
@@ -28,7 +29,7 @@
 //!
 //! Owns: the setup of openraft and its binding to `journal`, `lsm` and `kv`; proposing, reading,
 //! watching, snapshots, membership, leadership and splits of one range; the interfaces to its peers
-//! ([`Peers`]) and to the other half of a split ([`Relatives`]).
+//! ([`Peers`]) and to the other half of a split ([`SplitHost`]).
 //! Must never know: tonic servers, sockets, unrelated ranges, placement.
 //! Invariants:
 //! * A command that is reported as committed is in the journals of a quorum.
@@ -40,6 +41,7 @@
 
 mod admission;
 mod append_batcher;
+mod apply_stall;
 mod background;
 mod capture;
 mod contention;
@@ -72,7 +74,6 @@ mod request_queue;
 mod rounds;
 mod sleep;
 mod split;
-mod standstill;
 mod status;
 mod traffic;
 mod unapplied;
@@ -80,7 +81,7 @@ mod unapplied;
 pub use admission::{Admission, Permit};
 pub use append_batcher::AppendBatcher;
 pub use contention::{ClaimWait, DecisionHold, Recheck, Waited};
-pub use deps::{ApplyPools, BULK_THREADS, Deps, FatalHook, SectorHook};
+pub use deps::{ApplyPools, BULK_THREADS, BadSectorHook, Deps, FatalHook};
 pub use error::{Error, ProposeError, ReadError, Result};
 pub use force::{Force, highest_term};
 pub use health::Failure;
@@ -94,8 +95,8 @@ pub use inbound::SnapshotReceiver;
 pub use leadership::{LeaderInfo, ReplicationState, Role};
 pub use membership::MembershipInfo;
 pub use options::{
-    BYTES_WORTH, COMMANDS_WORTH, ENTRIES_IN_FLIGHT_MAX, ENTRY_BYTES_MAX, PROPOSALS_WAITING_MAX,
-    READS_WAITING_MAX, ReplicaOptions, Timings,
+    ENTRIES_IN_FLIGHT_MAX, ENTRY_BYTES_MAX, PIPELINE_BYTES_MIN, PIPELINE_COMMANDS_MIN,
+    PROPOSALS_WAITING_MAX, READS_WAITING_MAX, ReplicaOptions, Timings,
 };
 pub use peers::{
     PeerAddress, PeerError, Peers, SESSION_REQUESTS_MAX, Session, SnapshotPermit, SnapshotSource,
@@ -103,7 +104,7 @@ pub use peers::{
 pub use probes::ProbeBudget;
 pub use proposer::{Committed, Gate, MarkError, Marked, PendingMark, ends_transactions, grows};
 pub use raft::transfers::SnapshotProgress;
-pub use read::{Bound, ReadLevel, ReadRequest, ReadView};
+pub use read::{ReadLevel, ReadRequest, ReadView, StalenessBound};
 pub use renewals::Renewed;
 pub use replica::Replica;
 pub use split::Relatives;

@@ -27,7 +27,7 @@ use crate::peers::PeerAddress;
 use crate::raft::codec;
 use crate::raft::runtime;
 use crate::raft::types::{LeaderId, Membership, Payload, RaftNode, StoredMembership, TypeConfig};
-use crate::replica::{Inner, Replica};
+use crate::replica::{Replica, ReplicaState};
 
 /// Longest duration of one step of a change. openraft itself would wait forever.
 const CHANGE_MAX: Duration = Duration::from_secs(10);
@@ -332,7 +332,7 @@ impl Replica {
 }
 
 /// Returns once the replica at `to` has applied everything up to the range time `clock_ms`.
-async fn reached(inner: &Inner, to: PeerAddress, clock_ms: u64) {
+async fn reached(inner: &ReplicaState, to: PeerAddress, clock_ms: u64) {
     loop {
         // Only a leader has a read index, but every replica responds with its clock.
         let response = inner.network.peers.read_index(&to, NEWCOMER_DELAY_MAX).await;
@@ -351,7 +351,10 @@ pub(crate) fn votes(membership: &StoredMembership, replica: ReplicaId) -> Option
 }
 
 /// See [`Replica::initialize`].
-pub(crate) async fn initialize(inner: &Inner, voters: BTreeMap<ReplicaId, NodeId>) -> Result<()> {
+pub(crate) async fn initialize(
+    inner: &ReplicaState,
+    voters: BTreeMap<ReplicaId, NodeId>,
+) -> Result<()> {
     // Two empty children would elect one of themselves, and the upper half would be lost.
     if inner.options.is_child && !defect!(CHILD_FOUNDED_EMPTY) {
         return Ok(());

@@ -21,21 +21,21 @@ const _: () = assert!(holdfast_watch::HELD_IN_PLACE_BYTES == ENTRY_BYTES_MAX / 2
 /// Commands that wait meanwhile become one entry, so that batches grow with the load by themselves.
 /// A limit of one would leave the disk idle while an entry is on the network; a limit of more than
 /// a few would only split what one entry, one append and one sync could carry. After a small entry
-/// the limit is one: see [`COMMANDS_WORTH`] and [`BYTES_WORTH`].
+/// the limit is one: see [`PIPELINE_COMMANDS_MIN`] and [`PIPELINE_BYTES_MIN`].
 pub const ENTRIES_IN_FLIGHT_MAX: usize = 2;
 /// Number of commands that justify the fixed cost of an entry, which is that of several commands on
 /// each of the three nodes. A second entry is sent only behind an entry this large. After a smaller
 /// one, the range is probably one of many on the node, and its next commands should share an entry.
-pub const COMMANDS_WORTH: usize = 16;
+pub const PIPELINE_COMMANDS_MIN: usize = 16;
 /// Number of bytes that do the same for an entry of few commands. Sending and writing them
 /// dominates its cost, and the next entry should not wait for that.
-pub const BYTES_WORTH: usize = 64 << 10;
+pub const PIPELINE_BYTES_MIN: usize = 64 << 10;
 /// Commands that may wait to be packed, per range.
 pub const PROPOSALS_WAITING_MAX: usize = 4_096;
 /// Reads that may wait for a quorum to confirm the leader, per range.
 pub const READS_WAITING_MAX: usize = 16_384;
 /// Time without any sync of the journal after which a disk that was fast counts as hanging.
-pub(crate) const DISK_SILENCE_MAX: Duration = Duration::from_secs(5);
+pub(crate) const DISK_HANG_TIMEOUT: Duration = Duration::from_secs(5);
 /// Messages from openraft's own tasks that may wait for its core, which may wait for a disk for
 /// hours. Only queued messages use memory.
 const NOTIFICATIONS_MAX: u64 = 1 << 20;

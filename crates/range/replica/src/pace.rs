@@ -11,7 +11,7 @@ use std::time::Duration;
 use holdfast_env::lock::Mutex;
 use holdfast_model::ReplicaId;
 
-use crate::replica::{Inner, Replica};
+use crate::replica::{Replica, ReplicaState};
 
 /// Time within which a follower that keeps pace has each committed entry. It allows for a few syncs
 /// of a second.
@@ -53,8 +53,7 @@ impl PaceTracker {
     }
 }
 
-// `Inner` is the state that a replica shares with its tasks.
-impl Inner {
+impl ReplicaState {
     /// Compares the followers with the recent commits. Call it at intervals well below [`LAG_MAX`].
     pub(crate) fn sample_pace(&self) {
         let metrics = self.raft.data_metrics();

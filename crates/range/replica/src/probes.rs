@@ -17,7 +17,7 @@ use std::time::Duration;
 use holdfast_runtime::{Deadline, sleep};
 use tokio::sync::Notify;
 
-use crate::replica::{Inner, Replica};
+use crate::replica::{Replica, ReplicaState};
 
 /// Shortest pause between two probes of a range.
 const PROBE_EVERY: Duration = Duration::from_millis(250);
@@ -60,8 +60,8 @@ impl Drop for Probing<'_> {
     }
 }
 
-/// Probes while follower reads arrive. Ends with the replica, whose shared state is `inner`.
-pub(crate) async fn probe(inner: Arc<Inner>) {
+/// Probes while follower reads arrive. Ends with the replica.
+pub(crate) async fn probe(inner: Arc<ReplicaState>) {
     let reads = &inner.follower_reads;
     loop {
         reads.begun.notified().await;
@@ -79,7 +79,7 @@ pub(crate) async fn probe(inner: Arc<Inner>) {
 }
 
 /// Waits until the budget allows a probe, or reads have become frequent.
-async fn await_budget(inner: &Inner) {
+async fn await_budget(inner: &ReplicaState) {
     let reads = &inner.follower_reads;
     let allowed_at = Deadline::after(inner.admission.probes().wait());
     while !allowed_at.has_passed() && !reads.are_frequent() {

@@ -49,9 +49,9 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(3);
 
 /// The rate, in multiples of elapsed time, at which messages may set the received time back. A
 /// message after a gap may just be delayed, whereas messages in close succession show a slow clock.
-const FALL_FACTOR: u32 = 2;
+const SETBACK_FACTOR: u32 = 2;
 /// The most that one message sets the received time back, unless drift explains more.
-const FALL_MAX: Duration = Duration::from_millis(500);
+const SETBACK_MAX: Duration = Duration::from_millis(500);
 /// The most of its own time that a clock gains on another one, in thousandths: one of them runs
 /// 10 % fast, and the other one 10 % slow.
 const GAIN_PERMILLE_MAX: i128 = 182;
@@ -91,9 +91,9 @@ impl LeaderTime {
     ///
     /// * The drift that is possible between the sending of the two messages. This cannot wait for
     ///   another message: this one may carry a write with a TTL, and be the leader's last.
-    /// * Up to [`FALL_MAX`] for a clock that has stopped, but nothing after a gap between messages
-    ///   of at least `silence`, the minimum election timeout: if the clock has stopped, the next
-    ///   message shows it again.
+    /// * Up to [`SETBACK_MAX`] for a clock that has stopped, but nothing after a gap between
+    ///   messages of at least `silence`, the minimum election timeout: if the clock has stopped,
+    ///   the next message shows it again.
     ///
     /// The time of a newer leader replaces this one. That leader may have started far behind, after
     /// an outage that this node was not part of, and its promises count from there.
@@ -102,14 +102,14 @@ impl LeaderTime {
             return if newer.term > self.term { newer } else { self };
         }
         let passed = newer.at.saturating_sub(self.at);
-        let fall = if passed < silence {
-            passed.saturating_mul(FALL_FACTOR).min(FALL_MAX)
+        let setback = if passed < silence {
+            passed.saturating_mul(SETBACK_FACTOR).min(SETBACK_MAX)
         } else {
             Duration::ZERO
         };
         let sent_nanos = self.sent_nanos.max(newer.sent_nanos);
         let drift = (sent_nanos - self.sent_nanos) * LOSS_PERMILLE_MAX / 1_000;
-        let kept = newer.nanos.max(self.nanos_at(newer.at) - drift.max(nanos(fall)));
+        let kept = newer.nanos.max(self.nanos_at(newer.at) - drift.max(nanos(setback)));
         let gain_max = self.unconfirmed + nanos(passed) * GAIN_PERMILLE_MAX / 1_000;
         let unconfirmed = (gain_max - drift).clamp(0, kept - newer.nanos);
         Self { nanos: kept, unconfirmed, sent_nanos, ..newer }
@@ -172,7 +172,7 @@ impl LeaderTime {
 /// The last range time that a replica's log shows, from which a leader that knows the time of no
 /// other has to start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Origin {
+pub(crate) struct ClockOrigin {
     /// The range time, milliseconds; 0 in a new range.
     pub(crate) clock_ms: u64,
     /// A monotonic time by which it was reached.
@@ -181,7 +181,7 @@ pub(crate) struct Origin {
     pub(crate) lag_ms: Option<i64>,
 }
 
-impl Origin {
+impl ClockOrigin {
     /// Whether the start depends on wall time.
     pub(crate) fn needs_wall(&self) -> bool {
         self.clock_ms == 0 || self.lag_ms.is_some()
@@ -212,7 +212,7 @@ impl RangeTime {
     /// of the agreed time may differ by twice `offset_max`. Without a lag, the distance to wall
     /// time says nothing about the downtime: the range's clock may have started anywhere.
     pub(crate) fn start(
-        origin: Origin,
+        origin: ClockOrigin,
         monotonic: Duration,
         wall: Option<Duration>,
         offset_max: Duration,
@@ -289,7 +289,7 @@ mod tests {
 
     /// Returns a clock that starts at monotonic time `at` from a stamp that was reached just then.
     fn started(clock_ms: u64, lag_ms: Option<i64>, at: u64, wall: Option<u64>) -> RangeTime {
-        let origin = Origin { clock_ms, reached_at: seconds(at), lag_ms };
+        let origin = ClockOrigin { clock_ms, reached_at: seconds(at), lag_ms };
         RangeTime::start(origin, seconds(at), wall.map(seconds), OFFSET)
     }
 
@@ -302,7 +302,7 @@ mod tests {
 
     #[test]
     fn a_new_leader_goes_on_from_the_range_clock() {
-        let origin = Origin { clock_ms: 7_000, reached_at: seconds(48), lag_ms: Some(0) };
+        let origin = ClockOrigin { clock_ms: 7_000, reached_at: seconds(48), lag_ms: Some(0) };
         let mut time = RangeTime::start(origin, seconds(50), None, OFFSET);
         assert_eq!(time.now_ms(seconds(50), None), 9_000);
         assert_eq!(time.now_ms(seconds(51), None), 10_000);

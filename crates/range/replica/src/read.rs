@@ -21,7 +21,7 @@ use holdfast_runtime::{BoxFuture, Deadline, sleep};
 
 use crate::error::ReadError;
 use crate::replica::Replica;
-use crate::rounds::{ReadIndex, Rounds};
+use crate::rounds::{ReadIndex, ReadRounds};
 
 /// Pause before the next round after one that found no leader or no quorum.
 const ROUND_RETRY: Duration = Duration::from_millis(20);
@@ -66,7 +66,7 @@ impl ReadRequest {
 
 /// The greatest possible age of a result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Bound {
+pub struct StalenessBound {
     /// Everything acknowledged longer ago than this is in the result.
     pub bound: Duration,
     /// Whether the bound relies on wall clocks that agree, not on a round: nothing better is known
@@ -84,7 +84,7 @@ pub struct ReadView {
     /// A read point that fulfils the request; what `reader` shows is this or newer.
     pub point: ReadPoint,
     /// The greatest possible age of the result, at [`ReadLevel::Follower`].
-    pub staleness: Option<Bound>,
+    pub staleness: Option<StalenessBound>,
     /// The term this replica was in.
     pub term: Term,
     /// The range's epoch, which increases with each split.
@@ -173,7 +173,7 @@ impl Replica {
     /// Joins rounds until one succeeds and the log is applied here up to the index it found.
     async fn by_round(
         &self,
-        rounds: &Rounds,
+        rounds: &ReadRounds,
         by_lease: bool,
         request: &ReadRequest,
     ) -> Result<ReadIndex, ReadError> {
@@ -251,12 +251,12 @@ impl Replica {
 
     /// Returns the bound of a follower read. If the request needs a better one than is known, it is
     /// proven again, by a round that all such reads share.
-    async fn within_staleness(&self, request: &ReadRequest) -> Result<Bound, ReadError> {
+    async fn within_staleness(&self, request: &ReadRequest) -> Result<StalenessBound, ReadError> {
         self.inner.follower_reads.note(self.inner.clock.monotonic());
         let bound = self.bound();
         let Some(max) = request.max_staleness else { return Ok(bound) };
         // Only a proof counts: no node can know that the clocks are right.
-        let suffices = |bound: Bound| {
+        let suffices = |bound: StalenessBound| {
             bound.bound <= max && (!bound.clock_based || defect!(BOUND_FROM_WALL_CLOCK))
         };
         if suffices(bound) {
@@ -264,9 +264,9 @@ impl Replica {
         }
         let deadline = Deadline::after(PROOF_MAX.min(request.deadline.remaining()));
         let probe = ReadRequest { deadline, ..*request };
-        let probed = self.by_round(&self.inner.rounds, false, &probe).await;
+        let proof = self.by_round(&self.inner.rounds, false, &probe).await;
         let bound = self.bound();
-        match (suffices(bound), probed) {
+        match (suffices(bound), proof) {
             (true, _) => Ok(bound),
             (false, Err(error @ (ReadError::Stopped | ReadError::Overloaded))) => Err(error),
             (false, _) => {
@@ -276,15 +276,15 @@ impl Replica {
     }
 
     /// Returns the greatest possible age of the applied state, as far as this replica knows.
-    fn bound(&self) -> Bound {
+    fn bound(&self) -> StalenessBound {
         let inner = &self.inner;
         let applied = *inner.progress.applied.borrow();
         if let Some(proven) = inner.proofs.proven(applied) {
             let age = inner.clock.monotonic().saturating_sub(proven);
-            return Bound { bound: with_margin(age), clock_based: false };
+            return StalenessBound { bound: with_margin(age), clock_based: false };
         }
         let age = inner.leadership.estimated_age();
-        Bound { bound: age + inner.options.timings.clock_offset_max, clock_based: true }
+        StalenessBound { bound: age + inner.options.timings.clock_offset_max, clock_based: true }
     }
 }
 

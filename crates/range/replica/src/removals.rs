@@ -31,15 +31,15 @@ const KEYS_OF_INTERVAL_MIN: u64 = KEYS_PER_ENTRY_MAX / 512;
 
 /// The number of keys that removals by interval have removed lately, as an estimate for the next.
 #[derive(Clone, Debug)]
-pub(crate) struct IntervalKeys(Arc<AtomicU64>);
+pub(crate) struct RangeDeleteEstimate(Arc<AtomicU64>);
 
-impl Default for IntervalKeys {
+impl Default for RangeDeleteEstimate {
     fn default() -> Self {
         Self(Arc::new(AtomicU64::new(KEYS_PER_ENTRY_MAX / 8)))
     }
 }
 
-impl IntervalKeys {
+impl RangeDeleteEstimate {
     fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
@@ -65,7 +65,7 @@ impl IntervalKeys {
 pub(crate) fn keys_removed(
     command: &Command,
     reader: &Reader,
-    intervals: &IntervalKeys,
+    intervals: &RangeDeleteEstimate,
 ) -> Option<u64> {
     sum(
         command,
@@ -83,7 +83,7 @@ pub(crate) fn keys_removed(
 pub(crate) async fn read_keys_removed(
     command: &Command,
     reader: &Reader,
-    intervals: &IntervalKeys,
+    intervals: &RangeDeleteEstimate,
     reads: &Pool,
 ) -> u64 {
     let command = command.clone();

@@ -7,7 +7,7 @@
 //!
 //! Any other renewal is proposed at once by the *collector* task, together with all that arrived
 //! during the previous entry. Only a steady flow from independent clients makes the collector pause
-//! between entries ([`Pauses`]).
+//! between entries ([`CollectorPacing`]).
 //!
 //! For example, the log renews a lease of 10 s at time 0. A request at 100 ms gets 9.9 s. One at
 //! 400 ms gets 9.6 s, and starts a background renewal. Had it come at 600 ms, it would have waited
@@ -38,11 +38,11 @@ use holdfast_runtime::{BoxFuture, Deadline, sleep};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::error::ProposeError;
-use crate::replica::{Inner, Replica};
+use crate::replica::{Replica, ReplicaState};
 use crate::request_queue;
 
 /// Time for which renewals are collected into one entry while no caller waits for them.
-const COLLECT: Duration = Duration::from_millis(100);
+const COLLECT_WINDOW: Duration = Duration::from_millis(100);
 /// Half of a pause between two entries.
 const HALF_PAUSE: Duration = Duration::from_millis(10);
 /// Number of renewals that make the fixed cost of their entry negligible.
@@ -138,7 +138,7 @@ impl Renewals {
 }
 
 /// Leases that can be reported without an entry.
-struct Fresh {
+struct FreshLeases {
     renewals: Vec<Renewal>,
     /// Those among them that an entry should renew soon.
     due: Vec<LeaseId>,
@@ -160,13 +160,13 @@ impl Replica {
     ) -> BoxFuture<'_, Result<Renewed, ProposeError>> {
         Box::pin(async move {
             let inner = &self.inner;
-            if !inner.health.is_good() {
+            if !inner.health.is_healthy() {
                 return Err(ProposeError::Stopped);
             }
             if !inner.leadership.is_leader() {
                 return Err(ProposeError::NotLeader { leader: inner.leadership.leader() });
             }
-            if let Some(fresh) = inner.renewed_lately(&leases, deadline).await {
+            if let Some(fresh) = inner.recent_renewals(&leases, deadline).await {
                 return Ok(fresh);
             }
             let (responder, renewed) = oneshot::channel();
@@ -176,7 +176,7 @@ impl Replica {
             queued.map_err(|error| match error {
                 mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded {
                     budget: "too many lease renewals are queued for the range",
-                    retry_after: COLLECT,
+                    retry_after: COLLECT_WINDOW,
                 },
                 mpsc::error::TrySendError::Closed(_) => ProposeError::Stopped,
             })?;
@@ -192,10 +192,10 @@ impl Replica {
     }
 }
 
-impl Inner {
+impl ReplicaState {
     /// Returns the leases as the log has just renewed them, if that is true of all of them
     /// and this replica certainly leads.
-    async fn renewed_lately(&self, leases: &[LeaseId], deadline: Deadline) -> Option<Renewed> {
+    async fn recent_renewals(&self, leases: &[LeaseId], deadline: Deadline) -> Option<Renewed> {
         // Joining a round is only worth it if the leases are fresh.
         self.fresh(leases)?;
         let _wait = stages::wait(Stage::Replication);
@@ -208,7 +208,7 @@ impl Inner {
             let soon = deadline.min(Deadline::after(APPLY_WAIT_MAX));
             soon.limit(applied.wait_for(|index| *index >= found.index)).await.ok()?.ok()?;
         }
-        let Fresh { renewals, due, point } = self.fresh(leases)?;
+        let FreshLeases { renewals, due, point } = self.fresh(leases)?;
         self.renewals.renew_in_background(&self.reader, due);
         let epoch = RangeEpoch(self.progress.epoch.load(Ordering::Acquire));
         Some(Renewed { renewals, point, term: Term(found.term), epoch })
@@ -216,7 +216,7 @@ impl Inner {
 
     /// Returns the leases as they are applied here, if all of them were renewed a
     /// moment ago. Never waits for a disk.
-    fn fresh(&self, leases: &[LeaseId]) -> Option<Fresh> {
+    fn fresh(&self, leases: &[LeaseId]) -> Option<FreshLeases> {
         if self.reader.is_suspended() {
             return None;
         }
@@ -234,7 +234,7 @@ impl Inner {
             if lease.is_stale {
                 return None;
             }
-            let age = Age::of(&lease, now_ms)?;
+            let age = RenewalAge::of(&lease, now_ms)?;
             let renewal = age.renewal(&lease, now_ms, point.clock_ms)?;
             assert!(
                 renewal.expires_at_ms <= lease.expires_at_ms || defect!(RENEWAL_BEYOND_LOG),
@@ -245,20 +245,20 @@ impl Inner {
                 due.push(*id);
             }
         }
-        (!renewals.is_empty()).then_some(Fresh { renewals, due, point })
+        (!renewals.is_empty()).then_some(FreshLeases { renewals, due, point })
     }
 }
 
 /// The time since the log renewed a live lease.
 #[derive(Clone, Copy)]
-struct Age {
+struct RenewalAge {
     /// Time since the renewal, milliseconds.
     age_ms: u64,
     /// The age up to which it needs no entry, milliseconds.
     fresh_ms: u64,
 }
 
-impl Age {
+impl RenewalAge {
     /// Returns the age at range time `now_ms`; `None` if the lease may have expired.
     fn of(lease: &LeaseInfo, now_ms: u64) -> Option<Self> {
         let left_ms = lease.expires_at_ms.checked_sub(now_ms).filter(|left_ms| *left_ms > 0)?;
@@ -291,14 +291,14 @@ impl Age {
 /// Clients that renew on timers would cause an entry each, and share one after a pause. But a
 /// client that waits for each response before its next renewal is only slowed down. A pause
 /// distinguishes them, because only the renewals of timers keep arriving throughout it.
-struct Pauses {
+struct CollectorPacing {
     /// The number of entries before the next pause.
     unpaused: u32,
     /// The value of `unpaused` after the next pause, if that gains nothing.
     next_unpaused: u32,
 }
 
-impl Pauses {
+impl CollectorPacing {
     async fn after_entry(&mut self, waiting: &mpsc::Receiver<Box<RenewalRequest>>) {
         if self.unpaused > 0 {
             self.unpaused -= 1;
@@ -318,8 +318,11 @@ impl Pauses {
 }
 
 /// Collects renewals into entries, one at a time: one task of the replica.
-pub(crate) async fn collect(inner: Arc<Inner>, mut waiting: mpsc::Receiver<Box<RenewalRequest>>) {
-    let mut pauses = Pauses { unpaused: UNPAUSED_MAX, next_unpaused: UNPAUSED_MAX };
+pub(crate) async fn collect(
+    inner: Arc<ReplicaState>,
+    mut waiting: mpsc::Receiver<Box<RenewalRequest>>,
+) {
+    let mut pauses = CollectorPacing { unpaused: UNPAUSED_MAX, next_unpaused: UNPAUSED_MAX };
     let mut carried = None;
     loop {
         let first = match carried.take() {
@@ -330,7 +333,7 @@ pub(crate) async fn collect(inner: Arc<Inner>, mut waiting: mpsc::Receiver<Box<R
             },
         };
         inner.renewals.is_collecting.store(true, Ordering::Relaxed);
-        let collected = Deadline::after(COLLECT);
+        let collected = Deadline::after(COLLECT_WINDOW);
         let mut is_awaited = first.responder.is_some();
         let mut count = first.leases.len();
         let mut batch = vec![first];
@@ -355,7 +358,7 @@ pub(crate) async fn collect(inner: Arc<Inner>, mut waiting: mpsc::Receiver<Box<R
     }
 }
 
-async fn renew_batch(inner: &Inner, batch: Vec<RenewalRequest>) {
+async fn renew_batch(inner: &ReplicaState, batch: Vec<RenewalRequest>) {
     let leases = batch.iter().flat_map(|r| r.leases.iter().map(|lease| lease.0)).collect();
     let command = Command::single(Operation::Renew(Renew { leases }));
     let proposed = inner.proposer.submit(&command, Deadline::after(PROPOSAL_MAX)).await;
@@ -396,7 +399,7 @@ mod tests {
 
     /// Returns the response at range time `now_ms` without an entry.
     fn at_once(lease: &LeaseInfo, now_ms: u64, applied_ms: u64) -> Option<Renewal> {
-        Age::of(lease, now_ms)?.renewal(lease, now_ms, applied_ms)
+        RenewalAge::of(lease, now_ms)?.renewal(lease, now_ms, applied_ms)
     }
 
     #[test]
@@ -423,7 +426,7 @@ mod tests {
     #[test]
     fn a_lease_is_due_before_it_is_no_longer_fresh_and_earlier_where_others_are_collected() {
         let is_due =
-            |age_ms, others| Age::of(&lease(60_000, 60_000), age_ms).unwrap().is_due(others);
+            |age_ms, others| RenewalAge::of(&lease(60_000, 60_000), age_ms).unwrap().is_due(others);
         assert!(!is_due(350, false) && is_due(351, false));
         assert!(!is_due(175, true) && is_due(176, true));
     }

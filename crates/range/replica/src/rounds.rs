@@ -13,7 +13,8 @@
 //!
 //! A finished round also bounds the staleness of *follower reads*, which use the local state
 //! without a round: once its index is applied, that state has every write acknowledged before the
-//! round began. [`Proofs`] stores these bounds. A *range* is a shard with its own Raft group.
+//! round began. [`StalenessProofs`] stores these bounds. A *range* is a shard with its own Raft
+//! group.
 //!
 //! Source: Ongaro, Consensus: Bridging Theory and Practice, §6.4.
 
@@ -33,21 +34,21 @@ use openraft::errors::{LinearizableReadError, RaftError};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::error::ReadError;
-use crate::gather::gather;
+use crate::gather::yield_until_idle;
 use crate::leadership::{Leadership, REQUEST_WAIT_MAX};
-use crate::options::{DISK_SILENCE_MAX, READS_WAITING_MAX, Timings};
+use crate::options::{DISK_HANG_TIMEOUT, READS_WAITING_MAX, Timings};
 use crate::proposer::leader_of;
-use crate::raft::Group;
-use crate::raft::machine::Progress;
+use crate::raft::RaftHandle;
+use crate::raft::machine::ApplyProgress;
 use crate::raft::network::NetworkShared;
 use crate::request_queue;
 use crate::sleep::Sleep;
-use crate::unapplied::Unapplied;
+use crate::unapplied::UnappliedTtls;
 
 /// Longest duration of one round, after which it is given up and its reads decide whether to retry.
 const ROUND_MAX: Duration = Duration::from_millis(1_000);
 /// Longest wait of a round for the commit of the log entry in flight and of the next one.
-const COMMITS_AWAITED_MAX: Duration = DISK_SILENCE_MAX.saturating_mul(2);
+const COMMITS_AWAITED_MAX: Duration = DISK_HANG_TIMEOUT.saturating_mul(2);
 /// Longest duration of a read index request of a follower.
 pub(crate) const READ_INDEX_MAX: Duration = COMMITS_AWAITED_MAX.saturating_add(ROUND_MAX);
 /// Maximum number of rounds of one kind in flight. A round mostly waits for other nodes. With
@@ -72,7 +73,7 @@ pub(crate) type Responder = oneshot::Sender<Result<ReadIndex, ReadError>>;
 
 /// The means by which a round makes sure that no deposed leader completes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Assurance {
+pub(crate) enum Confirmation {
     /// A quorum acknowledges a heartbeat sent after the round began.
     Quorum,
     /// A quorum has responded within this time; otherwise a heartbeat round follows. Leader only.
@@ -81,13 +82,13 @@ pub(crate) enum Assurance {
 
 /// The readers' side of one kind of round.
 #[derive(Clone)]
-pub(crate) struct Rounds {
+pub(crate) struct ReadRounds {
     queue: mpsc::Sender<Responder>,
     /// Provides the range's configuration, on which the limit of the queue depends.
     reader: Reader,
 }
 
-impl Rounds {
+impl ReadRounds {
     pub(crate) fn new(reader: Reader) -> (Self, mpsc::Receiver<Responder>) {
         let (queue, waiting) = request_queue::channel(READS_WAITING_MAX);
         (Self { queue, reader }, waiting)
@@ -107,26 +108,26 @@ impl Rounds {
 }
 
 /// Runs rounds of one kind. A few tasks share it, and each takes the reads that are waiting.
-pub(crate) struct RoundTask {
+pub(crate) struct ReadRoundTask {
     /// Locked by one task at a time, while it waits for reads and collects them.
     pub(crate) waiting: tokio::sync::Mutex<mpsc::Receiver<Responder>>,
-    pub(crate) assurance: Assurance,
-    pub(crate) raft: Group,
+    pub(crate) confirmation: Confirmation,
+    pub(crate) raft: RaftHandle,
     pub(crate) leadership: Arc<Leadership>,
     /// The progress of the state machine, such as the applied index.
-    pub(crate) progress: Arc<Progress>,
+    pub(crate) progress: Arc<ApplyProgress>,
     pub(crate) network: Arc<NetworkShared>,
-    pub(crate) proofs: Arc<Proofs>,
+    pub(crate) proofs: Arc<StalenessProofs>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) timings: Timings,
     /// Wakes the leader of an idle range, whose lease may have expired.
     pub(crate) sleep: Arc<Sleep>,
     /// The entries in flight that start a TTL. Reads wait for those whose data may expire before it
     /// is applied.
-    pub(crate) unapplied: Arc<Unapplied>,
+    pub(crate) unapplied: Arc<UnappliedTtls>,
 }
 
-impl RoundTask {
+impl ReadRoundTask {
     /// Returns the number of tasks that must [`run`](Self::run) it.
     pub(crate) fn at_once() -> usize {
         // `defect!` is true only if a test enables a seeded bug, in which reads join a round that
@@ -157,7 +158,7 @@ impl RoundTask {
             // Seeded bug: a staleness bound counts from the end of its round.
             let began =
                 if defect!(BOUND_FROM_END_OF_ROUND) { self.clock.monotonic() } else { began };
-            if let (Ok(found), Assurance::Quorum) = (&found, self.assurance) {
+            if let (Ok(found), Confirmation::Quorum) = (&found, self.confirmation) {
                 self.proofs.add(found.index, began);
             }
             for responder in responders.drain(..) {
@@ -173,10 +174,10 @@ impl RoundTask {
         assert!(responders.is_empty(), "each read joins one round, which starts after it arrived");
         let mut waiting = self.waiting.lock().await;
         let first = waiting.recv_many(responders, READS_PER_ROUND_MAX).await;
-        if first == 0 || self.assurance != Assurance::Quorum {
+        if first == 0 || self.confirmation != Confirmation::Quorum {
             return;
         }
-        gather(&*self.clock).await;
+        yield_until_idle(&*self.clock).await;
         while responders.len() < READS_PER_ROUND_MAX
             && let Ok(responder) = waiting.try_recv()
         {
@@ -188,8 +189,8 @@ impl RoundTask {
         if self.leadership.is_leader() {
             return self.lead_round().await;
         }
-        match (self.leadership.leader(), self.assurance) {
-            (Some((leader, node)), Assurance::Quorum) if leader != self.network.replica => {
+        match (self.leadership.leader(), self.confirmation) {
+            (Some((leader, node)), Confirmation::Quorum) if leader != self.network.replica => {
                 self.request_read_index(leader, node).await
             }
             (leader, _) => Err(ReadError::NotLeader { leader }),
@@ -199,10 +200,10 @@ impl RoundTask {
     async fn lead_round(&self) -> Result<ReadIndex, ReadError> {
         // A quorum round sends its own heartbeats. Periodic ones would only cost CPU time, in every
         // range that a scan reads.
-        if self.assurance != Assurance::Quorum {
+        if self.confirmation != Confirmation::Quorum {
             self.sleep.note_activity();
         }
-        if !self.leadership.is_settled() {
+        if !self.leadership.is_ready_for_reads() {
             Box::pin(self.leadership.start_clock(REQUEST_WAIT_MAX)).await;
         }
         // Reads must not see data that expired while the range had no leader, but the applied clock
@@ -210,32 +211,32 @@ impl RoundTask {
         // while this process was paused.
         let mut reason = "the new leader has not applied its log yet";
         let caught_up = async {
-            self.leadership.settled().await;
+            self.leadership.await_ready_for_reads().await;
             reason = "expired data cannot be removed yet";
-            self.unapplied.none_ended_before(|| self.progress.shown_upto_ms()).await;
-            self.progress.nothing_shown_late().await;
+            self.unapplied.await_expiring_before(|| self.progress.expiry_cutoff_ms()).await;
+            self.progress.await_overdue_expiry().await;
         };
         if !self.while_committing(caught_up).await {
             return Err(ReadError::NoQuorum(reason.into()));
         }
-        if self.assurance == Assurance::Quorum && defect!(READ_INDEX_WITHOUT_QUORUM) {
+        if self.confirmation == Confirmation::Quorum && defect!(READ_INDEX_WITHOUT_QUORUM) {
             return self.unconfirmed();
         }
-        let is_by_lease = self.assurance != Assurance::Quorum;
+        let is_by_lease = self.confirmation != Confirmation::Quorum;
         if is_by_lease && self.sleep.has_slept() && defect!(SLEEPER_TRUSTS_LEASE) {
             return self.unconfirmed();
         }
-        let age_max = match self.assurance {
-            Assurance::Quorum => Duration::ZERO,
-            Assurance::Lease(age_max) => age_max,
+        let age_max = match self.confirmation {
+            Confirmation::Quorum => Duration::ZERO,
+            Confirmation::Lease(age_max) => age_max,
         };
         let option = LinearizerOption::new(Some(age_max), true).with_wait_timeout(ROUND_MAX);
         // Heartbeats that go out meanwhile are probes of this round.
         let expedite_heartbeats = self.network.expedite_heartbeats();
-        if self.assurance == Assurance::Quorum {
+        if self.confirmation == Confirmation::Quorum {
             // Heartbeats that are still waiting to be batched with those of other ranges must not
             // delay this round.
-            self.network.probed.notify_waiters();
+            self.network.heartbeat_wanted.notify_waiters();
         }
         let linearizer = self.with_heartbeats(self.raft.get_read_linearizer(option)).await;
         drop(expedite_heartbeats);
@@ -262,7 +263,8 @@ impl RoundTask {
         let mut applied = std::pin::pin!(applied);
         let deadline = Deadline::after(COMMITS_AWAITED_MAX);
         while timeout(ROUND_MAX, &mut applied).await.is_err() {
-            let commits = !self.network.tail.is_settled() && self.network.acks.is_followed();
+            let commits =
+                !self.network.tail.is_fully_committed() && self.network.acks.has_recent_quorum();
             if !commits || deadline.has_passed() {
                 return false;
             }
@@ -273,7 +275,7 @@ impl RoundTask {
     /// Awaits a round. The leader of an idle range sleeps, and has no periodic heartbeats that
     /// replace lost ones, so they are repeated here.
     async fn with_heartbeats<T>(&self, round: impl Future<Output = T>) -> T {
-        if self.assurance != Assurance::Quorum {
+        if self.confirmation != Confirmation::Quorum {
             return round.await;
         }
         let mut round = std::pin::pin!(round);
@@ -309,7 +311,7 @@ impl RoundTask {
         // The leader's round may be waiting for commits, as would the next one.
         while response.is_err()
             && !deadline.has_passed()
-            && !self.network.tail.is_settled()
+            && !self.network.tail.is_fully_committed()
             && self.network.peers.is_connected(node)
             && self.leadership.leader() == Some((leader, node))
         {
@@ -341,7 +343,7 @@ impl RoundTask {
 /// Proofs by completed rounds: once the index that a round found is applied here, so is everything
 /// that was acknowledged before the round began.
 #[derive(Debug, Default)]
-pub(crate) struct Proofs(Mutex<ProofState>);
+pub(crate) struct StalenessProofs(Mutex<ProofState>);
 
 #[derive(Debug, Default)]
 struct ProofState {
@@ -350,7 +352,7 @@ struct ProofState {
     proven: Option<Duration>,
 }
 
-impl Proofs {
+impl StalenessProofs {
     fn add(&self, index: u64, began: Duration) {
         let mut state = self.0.lock();
         if state.pending.len() >= PROOFS_MAX {
@@ -384,7 +386,7 @@ mod tests {
 
     #[test]
     fn a_round_proves_nothing_before_its_index_is_applied() {
-        let proofs = Proofs::default();
+        let proofs = StalenessProofs::default();
         proofs.add(5, seconds(10));
         proofs.add(8, seconds(11));
         assert_eq!(proofs.proven(4), None);
@@ -395,7 +397,7 @@ mod tests {
 
     #[test]
     fn remembered_proofs_are_bounded_and_the_oldest_wins_its_place() {
-        let proofs = Proofs::default();
+        let proofs = StalenessProofs::default();
         for i in 0..=PROOFS_MAX as u64 {
             proofs.add(i, seconds(i));
         }

@@ -44,10 +44,10 @@ use smallvec::SmallVec;
 
 use crate::leadership::Role;
 use crate::options::Timings;
-use crate::raft::Group;
+use crate::raft::RaftHandle;
 use crate::raft::network::NetworkShared;
 use crate::raft::timers::Timers;
-use crate::replica::{Inner, Replica};
+use crate::replica::{Replica, ReplicaState};
 
 /// Time without lease reads and entries after which a leader starts to send shared heartbeats.
 const IDLE_MIN: Duration = Duration::from_secs(2);
@@ -84,7 +84,7 @@ impl IdleRange {
     }
 
     /// Whether every member that can be reached, and a quorum, has accepted since `since`.
-    fn lets_sleep(&self, since: Duration, is_connected: impl Fn(NodeId) -> bool) -> bool {
+    fn allows_sleep(&self, since: Duration, is_connected: impl Fn(NodeId) -> bool) -> bool {
         let mut reachable = self.members.values().filter(|member| is_connected(member.node));
         self.quorum_at() >= Some(since) && reachable.all(|member| member.accepted_at >= Some(since))
     }
@@ -92,7 +92,7 @@ impl IdleRange {
 
 /// The sleep state of one replica, with openraft's timers.
 pub(crate) struct Sleep {
-    raft: Group,
+    raft: RaftHandle,
     pub(crate) timers: Timers,
     network: Arc<NetworkShared>,
     clock: Arc<dyn Clock>,
@@ -115,7 +115,7 @@ pub(crate) struct Sleep {
 
 impl Sleep {
     pub(crate) fn new(
-        raft: &Group,
+        raft: &RaftHandle,
         network: &Arc<NetworkShared>,
         clock: &Arc<dyn Clock>,
         timings: &Timings,
@@ -193,7 +193,7 @@ impl Sleep {
         self.timers.unpark_unless(|| self.is_asleep());
     }
 
-    /// Notes a message of the leader: a shared heartbeat if `is_calm`, or else one of its own.
+    /// Notes a message of the leader: a shared heartbeat if `is_quiescent`, or else one of its own.
     pub(crate) fn note_leader(&self, is_calm: bool) {
         // Read first, since every append comes here.
         if self.is_leader_idle() != is_calm {
@@ -261,10 +261,10 @@ impl Sleep {
         let Some(known) = idle.as_ref() else { return Vec::new() };
         // One response may be missed.
         let since = self.clock.monotonic().saturating_sub(self.timings.heartbeat * 5 / 2);
-        let lets_sleep = known.lets_sleep(since, |node| self.network.peers.is_connected(node))
+        let allows_sleep = known.allows_sleep(since, |node| self.network.peers.is_connected(node))
             && (self.is_asleep() || self.knows_followers(known));
         let shared = self.shared(known);
-        if lets_sleep {
+        if allows_sleep {
             if !self.is_asleep.swap(true, Ordering::AcqRel) {
                 holdfast_env::sometimes!(LEADER_SLEPT);
                 self.has_slept.store(true, Ordering::Release);
@@ -341,14 +341,14 @@ impl Sleep {
     }
 }
 
-impl Inner {
+impl ReplicaState {
     /// Whether a leader that sleeps, or did a moment ago, has this replica's support, which
     /// openraft does not know of.
-    pub(crate) fn supports_sleeper(&self) -> bool {
+    pub(crate) fn supports_idle_leader(&self) -> bool {
         let lease = self.options.timings.election_max;
         match self.leadership.info().role {
             Role::Leader => self.network.acks.shared_ago().is_some_and(|ago| ago < lease),
-            _ => self.sleep.is_leader_idle() && self.unheard_for() < lease,
+            _ => self.sleep.is_leader_idle() && self.since_leader_contact() < lease,
         }
     }
 }
@@ -365,8 +365,8 @@ impl Replica {
             return Vec::new();
         }
         // A leader without responses stops sending, so that its followers elect another.
-        let is_followed = inner.network.acks.is_followed();
-        inner.sleep.shared_heartbeats(leads && is_followed && inner.check_ready().is_ok())
+        let has_recent_quorum = inner.network.acks.has_recent_quorum();
+        inner.sleep.shared_heartbeats(leads && has_recent_quorum && inner.check_ready().is_ok())
     }
 
     /// Notes whether a member has accepted its part of a heartbeat that was shared at `sent_at` by
@@ -394,7 +394,7 @@ impl Replica {
             return false;
         }
         inner.sleep.note_leader(true);
-        inner.heard();
+        inner.note_leader_contact();
         // `defect!` is true only if a test enables a seeded bug, in which followers ignore the
         // clock of a sleeping leader.
         let clock_ms = if defect!(SLEEPER_TELLS_NO_TIME) { 0 } else { shared.clock_ms };
@@ -423,7 +423,7 @@ mod tests {
 
     /// Whether the leader sleeps if all must have accepted since second 6 and `lost` are away.
     fn sleeps(accepted: &[Option<u64>], voters: u64, lost: &[u64]) -> bool {
-        idle(accepted, voters).lets_sleep(seconds(6), |node| !lost.contains(&node.0))
+        idle(accepted, voters).allows_sleep(seconds(6), |node| !lost.contains(&node.0))
     }
 
     #[test]

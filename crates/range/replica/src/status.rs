@@ -57,7 +57,7 @@ pub struct Status {
 /// are longer.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// Longest time in which a leader may apply none of the entries in its log.
-pub(crate) const BACKLOG_MAX: Duration = Duration::from_secs(5);
+pub(crate) const COMMIT_STALL_MAX: Duration = Duration::from_secs(5);
 
 impl Replica {
     /// Whether the range has a leader that sent a message lately; on the leader: whether a quorum
@@ -86,8 +86,9 @@ impl Replica {
         let applied = Some(*inner.progress.applied.borrow());
         let committed = metrics.cluster_committed.map(|id| id.index);
         // The time for which committed entries have been waiting, and none was applied.
-        let lasts = inner.standstill.lasts(applied, committed, inner.clock.monotonic());
-        let is_long = lasts > self.silence_max() || inner.disk_wait.is_long();
+        let stalled_for =
+            inner.apply_stall.stalled_for(applied, committed, inner.clock.monotonic());
+        let is_long = stalled_for > self.silence_max() || inner.disk_wait.is_long();
         role != Role::Leader && is_long
     }
 
@@ -96,19 +97,20 @@ impl Replica {
     pub fn is_commit_stalled(&self) -> bool {
         let role = self.inner.leadership.info().role;
         // `stalled_seed`: a split has failed for seconds to pass its data to the new range, which
-        // blocks apply. `backlog_for` can miss that, because it restarts with each new leader.
-        self.backlog_for(role) > BACKLOG_MAX
+        // blocks apply. `commit_stalled_for` can miss that, because it restarts with each new
+        // leader.
+        self.commit_stalled_for(role) > COMMIT_STALL_MAX
             || role == Role::Leader && self.stalled_seed().is_some()
     }
 
     /// Returns for how long this leader has had entries and applied none, as far as earlier calls
     /// have seen it; zero in another role.
-    pub(crate) fn backlog_for(&self, role: Role) -> Duration {
+    pub(crate) fn commit_stalled_for(&self, role: Role) -> Duration {
         let inner = &self.inner;
         let last = || inner.raft.metrics().borrow_watched().last_log_index;
         let last = if role == Role::Leader { last() } else { None };
         let applied = Some(*inner.progress.applied.borrow());
-        inner.backlog.lasts(applied, last, inner.clock.monotonic())
+        inner.commit_stall.stalled_for(applied, last, inner.clock.monotonic())
     }
 
     /// Whether openraft's main task has waited for the disk for a second or longer. It processes no
@@ -147,7 +149,7 @@ impl Replica {
     }
 
     /// Returns the state of this replica within its group, as of the node's last periodic check
-    /// ([`Replica::tend`]). Cost: some atomic loads.
+    /// ([`Replica::periodic_check`]). Cost: some atomic loads.
     pub fn replication_state(&self) -> ReplicationState {
         self.inner.leadership.replication_state()
     }
@@ -160,8 +162,10 @@ impl Replica {
             Role::Leader if inner.is_only_voter() => Duration::ZERO,
             // No response yet: it was elected just now, so the time since the last message of the
             // previous leader counts.
-            Role::Leader => inner.network.acks.last_ago().unwrap_or_else(|| inner.unheard_for()),
-            _ => inner.unheard_for(),
+            Role::Leader => {
+                inner.network.acks.last_ago().unwrap_or_else(|| inner.since_leader_contact())
+            }
+            _ => inner.since_leader_contact(),
         }
     }
 

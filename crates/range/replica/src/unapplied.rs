@@ -10,8 +10,8 @@
 //! 2. At 110 s it continues, and a read finds nothing overdue in the applied state.
 //! 3. The put is applied, and the read would return a key that expired at 105 s.
 //!
-//! So [`Unapplied`] holds 105 s while the put is in flight. The read first waits for the put, and
-//! only then checks for overdue data.
+//! So [`UnappliedTtls`] holds 105 s while the put is in flight. The read first waits for the put,
+//! and only then checks for overdue data.
 
 use std::sync::Arc;
 
@@ -88,15 +88,15 @@ fn of_transaction(txn: &Txn) -> Option<u64> {
 /// For each entry in flight that starts a lifetime, the earliest range time at which anything of it
 /// can expire.
 #[derive(Debug, Default)]
-pub(crate) struct Unapplied(watch::Sender<Vec<u64>>);
+pub(crate) struct UnappliedTtls(watch::Sender<Vec<u64>>);
 
-/// Keeps an entry in [`Unapplied`] until it is dropped.
+/// Keeps an entry in [`UnappliedTtls`] until it is dropped.
 pub(crate) struct Pending {
-    all: Arc<Unapplied>,
+    all: Arc<UnappliedTtls>,
     end_ms: u64,
 }
 
-impl Unapplied {
+impl UnappliedTtls {
     /// Notes an entry of which nothing expires before range time `end_ms`.
     pub(crate) fn add(self: &Arc<Self>, end_ms: u64) -> Pending {
         self.0.send_modify(|ends| ends.push(end_ms));
@@ -104,7 +104,7 @@ impl Unapplied {
     }
 
     /// Waits until no entry is in flight whose data may have expired before `upto_ms()`.
-    pub(crate) async fn none_ended_before(&self, upto_ms: impl FnOnce() -> u64) {
+    pub(crate) async fn await_expiring_before(&self, upto_ms: impl FnOnce() -> u64) {
         if self.0.borrow().is_empty() {
             return;
         }

@@ -13,8 +13,7 @@
 //! * A `Prepare` or `Decide` on `k` follows wait-die, which prevents deadlocks. It waits if its
 //!   attempt is older than A. Otherwise it *gives way*, which aborts its attempt.
 //!
-//! A `Waiter` is one request's place in the FIFO queue of a claim. Its `in_order` keeps that order
-//! while the request joins its next queue.
+//! A `Waiter` is one request's place in the FIFO queue of a claim.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -26,11 +25,11 @@ use holdfast_kv::{Claims, Command, Operation, Outcome, Refusal};
 use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{BoxFuture, Deadline, stall_point};
 
-use super::waiter::{Interruption, RECHECK, Waiter};
-use super::{Activity, Queued, State, Ticket};
+use super::waiter::{RECHECK_INTERVAL, WaitError, Waiter};
+use super::{Activity, ActivityGuard, PriorityWaiter, State};
 use crate::error::ProposeError;
 use crate::proposer::{Committed, operations, overloaded};
-use crate::replica::Inner;
+use crate::replica::ReplicaState;
 
 /// Number of aborted attempts that are remembered, so that a late `Prepare` is rejected. A
 /// `Prepare` of a forgotten one stores a part, which blocks its keys until the range has asked the
@@ -52,9 +51,9 @@ pub struct Waited {
 }
 
 /// The next step of an attempt.
-enum Step {
-    /// Propose the step. The ticket registers it as in flight.
-    Propose(Ticket),
+enum AttemptStep {
+    /// Propose the step. The guard registers it as in flight.
+    Propose(ActivityGuard),
     /// Wait for the attempt with this ID.
     AwaitAttempt(u64),
     /// Wait, at most until then, while a backup picks its consistent point (a *cut*).
@@ -62,15 +61,14 @@ enum Step {
 }
 
 /// A command of which some items have no final outcome yet.
-struct Unfinished<'a> {
+struct PendingWrite<'a> {
     /// Those items.
     rest: Cow<'a, Command>,
     /// The outcomes of all items, once one of them is final.
     committed: Option<Committed>,
 }
 
-// `Inner` is the state that a replica shares with its tasks.
-impl Inner {
+impl ReplicaState {
     /// See [`Replica::propose_items`](crate::Replica::propose_items).
     pub(crate) async fn propose(
         &self,
@@ -80,7 +78,7 @@ impl Inner {
         recheck: &Recheck<'_>,
     ) -> Result<Committed> {
         use Operation::{Decide, Finish, Prepare};
-        if !self.health.is_good() {
+        if !self.health.is_healthy() {
             return Err(ProposeError::Stopped);
         }
         // Whether the command belongs to two-phase commit.
@@ -120,7 +118,7 @@ impl Inner {
                 stall_point("leader proposes a prepare").await;
                 let step = (operation, prepare.attempt);
                 let voted = self.propose_step(command, step, &mut waiter, deadline, recheck).await;
-                waiter.in_order(stall_point("leader returns a vote")).await;
+                waiter.keeping_order(stall_point("leader returns a vote")).await;
                 voted
             }
             Some(operation @ Operation::Decide(decide)) => {
@@ -134,7 +132,7 @@ impl Inner {
                 .await
             }
             _ => {
-                let mut write = Unfinished { rest: Cow::Borrowed(command), committed: None };
+                let mut write = PendingWrite { rest: Cow::Borrowed(command), committed: None };
                 let holder = refused.and_then(|committed| write.add(*committed));
                 let error = self
                     .propose_write(&mut write, holder, &mut waiter, deadline, recheck)
@@ -152,7 +150,7 @@ impl Inner {
     /// refused them because of a claim, `holder` is the attempt that has it.
     async fn propose_write(
         &self,
-        write: &mut Unfinished<'_>,
+        write: &mut PendingWrite<'_>,
         mut holder: Option<u64>,
         waiter: &mut Waiter<'_>,
         deadline: Deadline,
@@ -168,7 +166,7 @@ impl Inner {
                 // `sometimes!` records for the simulation that a rare state was reached.
                 sometimes!(WRITE_WAITED_FOR_CLAIM);
                 let is_worth_trying = || {
-                    deadline.remaining() > RECHECK
+                    deadline.remaining() > RECHECK_INTERVAL
                         && (may_be_retry || self.blocker(&write.rest).is_none())
                 };
                 if self.await_head(waiter, is_worth_trying).await? {
@@ -179,7 +177,8 @@ impl Inner {
             if !recheck(&write.rest).await {
                 return Err(ProposeError::Outdated);
             }
-            let committed = waiter.in_order(self.proposer.submit(&write.rest, deadline)).await?;
+            let committed =
+                waiter.keeping_order(self.proposer.submit(&write.rest, deadline)).await?;
             holder = write.add(committed);
             if holder.is_none() {
                 return Ok(());
@@ -201,9 +200,9 @@ impl Inner {
         loop {
             self.check_leads()?;
             let holder = match self.next_step(operation, attempt, &claims)? {
-                Step::Propose(_ticket) => {
+                AttemptStep::Propose(_ticket) => {
                     let committed =
-                        waiter.in_order(self.proposer.submit(command, deadline)).await?;
+                        waiter.keeping_order(self.proposer.submit(command, deadline)).await?;
                     match committed.outcomes.first() {
                         Some(&Outcome::Refused(Refusal::Claimed { by, gives_way })) => {
                             (!gives_way).then_some(by).ok_or(ProposeError::GaveWay)?
@@ -211,12 +210,12 @@ impl Inner {
                         _ => return Ok(committed),
                     }
                 }
-                Step::AwaitAttempt(holder) => holder,
-                Step::AwaitCut(end) => {
+                AttemptStep::AwaitAttempt(holder) => holder,
+                AttemptStep::AwaitCut(end) => {
                     let _wait = stages::wait(Stage::Admission);
                     let released =
-                        end.limit(contention.until(|state| state.drain_end() != Some(end)));
-                    let released = waiter.in_order(deadline.limit(released)).await;
+                        end.limit(contention.until(|state| state.cut_hold_end() != Some(end)));
+                    let released = waiter.keeping_order(deadline.limit(released)).await;
                     let _ = released.map_err(|_| ProposeError::Deadline)?;
                     continue;
                 }
@@ -238,7 +237,7 @@ impl Inner {
         operation: &Operation,
         attempt: Attempt,
         claims: &Arc<Claims>,
-    ) -> Result<Step> {
+    ) -> Result<AttemptStep> {
         let contention = &self.progress.contention;
         let mut state = contention.state.lock();
         let is_prepare = matches!(operation, Operation::Prepare(_));
@@ -256,13 +255,13 @@ impl Inner {
             Some(Refusal::Claimed { by, .. }) => Some(by),
             _ => in_flight.map(|other| other.id),
         };
-        let activity = match (holder, state.drain_end()) {
-            (Some(holder), _) => return Ok(Step::AwaitAttempt(holder)),
+        let activity = match (holder, state.cut_hold_end()) {
+            (Some(holder), _) => return Ok(AttemptStep::AwaitAttempt(holder)),
             _ if is_prepare => Activity::Prepare(attempt, claims.clone()),
-            (None, Some(end)) => return Ok(Step::AwaitCut(end)),
+            (None, Some(end)) => return Ok(AttemptStep::AwaitCut(end)),
             (None, None) => Activity::Decide,
         };
-        Ok(Step::Propose(contention.begin(&mut state, &self.reader, activity)))
+        Ok(AttemptStep::Propose(contention.begin(&mut state, &self.reader, activity)))
     }
 
     /// Waits for `waiter` to reach the head of its queue while this replica leads. Returns false if
@@ -314,7 +313,7 @@ impl Inner {
 impl State {
     /// Whether a `Prepare` gives way to a split or to a queued request, or comes after its abort.
     fn rejects(&self, attempt: Attempt, claims: &Claims) -> bool {
-        let precedes = |queued: &Queued| {
+        let precedes = |queued: &PriorityWaiter| {
             queued.starving_until.is_some_and(|until| !until.has_passed())
                 || queued.attempt < Some(attempt) && claims.conflicts(&queued.claims)
         };
@@ -324,7 +323,7 @@ impl State {
     }
 }
 
-impl Unfinished<'_> {
+impl PendingWrite<'_> {
     /// Adds the outcomes of the remaining items. Returns the attempt that blocks the next one.
     fn add(&mut self, mut latest: Committed) -> Option<u64> {
         let holder = latest.outcomes.iter().find_map(claimed_by);
@@ -355,13 +354,13 @@ fn holder(refusal: Refusal) -> Option<u64> {
     if let Refusal::Claimed { by, .. } = refusal { Some(by) } else { None }
 }
 
-impl From<Interruption> for ProposeError {
-    fn from(interruption: Interruption) -> Self {
+impl From<WaitError> for ProposeError {
+    fn from(interruption: WaitError) -> Self {
         match interruption {
-            Interruption::Full => overloaded("too many requests are waiting for transactions"),
-            Interruption::Deadline => Self::Claimed,
-            Interruption::CutOff => Self::NotLeader { leader: None },
-            Interruption::Stopped => Self::Stopped,
+            WaitError::Full => overloaded("too many requests are waiting for transactions"),
+            WaitError::Deadline => Self::Claimed,
+            WaitError::CutOff => Self::NotLeader { leader: None },
+            WaitError::Stopped => Self::Stopped,
         }
     }
 }

@@ -14,7 +14,7 @@
 //!   the existing parts are gone.
 //!
 //! `Contention` is the replica's in-memory list of these holds and of the commands in flight. Each
-//! is an `Activity`, and stays listed until its `Ticket` is dropped.
+//! is an `Activity`, and stays listed until its `ActivityGuard` is dropped.
 
 use std::time::Duration;
 
@@ -22,10 +22,10 @@ use holdfast_env::{defect, sometimes};
 use holdfast_kv::Reader;
 use holdfast_runtime::{Deadline, timeout};
 
-use super::{Activity, Contention, State, Ticket};
+use super::{Activity, ActivityGuard, Contention, State};
 use crate::error::Result;
 use crate::membership::refused;
-use crate::replica::{Inner, Replica};
+use crate::replica::{Replica, ReplicaState};
 
 /// Time for which a split first rejects `Prepare`s. It doubles with each failed attempt to split.
 const SPLIT_HOLD_MIN: Duration = Duration::from_millis(100);
@@ -38,13 +38,13 @@ const STUCK_SPLIT_HOLD_MAX: Duration = Duration::from_secs(1);
 
 /// Holds back the `Decide`s of a range until it is dropped, or its time is up.
 pub struct DecisionHold {
-    _ticket: Ticket,
+    _ticket: ActivityGuard,
 }
 
 impl Replica {
     /// Holds back `Decide`s, until the deadline `until` at the latest. All other commands pass.
     pub fn hold_decisions(&self, until: Deadline) -> DecisionHold {
-        DecisionHold { _ticket: self.inner.begin(Activity::Drain(until)) }
+        DecisionHold { _ticket: self.inner.begin(Activity::CutHold(until)) }
     }
 
     /// Waits until no `Decide` is in flight and all stored decisions are finished, or until
@@ -78,11 +78,10 @@ impl Replica {
     }
 }
 
-// `Inner` is the state that a replica shares with its tasks.
-impl Inner {
+impl ReplicaState {
     /// Rejects `Prepare`s until the result is dropped, and waits until no part is stored or in
     /// flight.
-    pub(crate) async fn exclude_parts(&self) -> Result<Ticket> {
+    pub(crate) async fn exclude_parts(&self) -> Result<ActivityGuard> {
         let contention = &self.progress.contention;
         let ticket = self.begin(Activity::Split);
         let failed = std::mem::take(&mut contention.state.lock().failed_split_hold);
@@ -102,8 +101,8 @@ impl Inner {
         Ok(ticket)
     }
 
-    /// Registers `activity` as in progress until the ticket is dropped.
-    fn begin(&self, activity: Activity) -> Ticket {
+    /// Registers `activity` as in progress until the guard is dropped.
+    fn begin(&self, activity: Activity) -> ActivityGuard {
         let contention = &self.progress.contention;
         contention.begin(&mut contention.state.lock(), &self.reader, activity)
     }
@@ -120,9 +119,9 @@ impl Contention {
 
 impl State {
     /// Returns the earliest end of the holds on `Decide`s; `None` if there is no hold.
-    pub(super) fn drain_end(&self) -> Option<Deadline> {
+    pub(super) fn cut_hold_end(&self) -> Option<Deadline> {
         let ends = self.activities.values().filter_map(|activity| match activity {
-            Activity::Drain(until) if !until.has_passed() => Some(*until),
+            Activity::CutHold(until) if !until.has_passed() => Some(*until),
             _ => None,
         });
         ends.min()

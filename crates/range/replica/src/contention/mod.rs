@@ -56,7 +56,7 @@ struct State {
     /// By ticket.
     activities: BTreeMap<u64, Activity>,
     /// The waiting requests to which a `Prepare` gives way, by ticket.
-    queued: BTreeMap<u64, Queued>,
+    queued: BTreeMap<u64, PriorityWaiter>,
     /// The size of all waiting requests.
     waiting_bytes: usize,
     /// The queue of requests for each attempt. When the attempt ends, its semaphore gets one
@@ -79,13 +79,13 @@ enum Activity {
     /// A `Decide` is in flight.
     Decide,
     /// A cut holds back `Decide`s, at most until then, so that it has no partial transaction.
-    Drain(Deadline),
+    CutHold(Deadline),
     /// A split makes `Prepare`s give way.
     Split,
 }
 
 /// A waiting request that has priority over conflicting `Prepare`s.
-struct Queued {
+struct PriorityWaiter {
     claims: Arc<Claims>,
     /// `None` for a read or a write, which sorts before all attempts.
     attempt: Option<Attempt>,
@@ -95,7 +95,7 @@ struct Queued {
 }
 
 /// Keeps an [`Activity`] listed until it is dropped.
-pub(crate) struct Ticket {
+pub(crate) struct ActivityGuard {
     contention: Arc<Contention>,
     reader: Reader,
     number: u64,
@@ -117,12 +117,21 @@ impl Contention {
         self.changed.notify_waiters();
     }
 
-    fn begin(self: &Arc<Self>, state: &mut State, reader: &Reader, activity: Activity) -> Ticket {
+    fn begin(
+        self: &Arc<Self>,
+        state: &mut State,
+        reader: &Reader,
+        activity: Activity,
+    ) -> ActivityGuard {
         let is_prepare = matches!(activity, Activity::Prepare(..));
         assert!(!(is_prepare && state.is_splitting()), "no `Prepare` begins while a split waits");
         state.last_ticket += 1;
         state.activities.insert(state.last_ticket, activity);
-        Ticket { contention: self.clone(), reader: reader.clone(), number: state.last_ticket }
+        ActivityGuard {
+            contention: self.clone(),
+            reader: reader.clone(),
+            number: state.last_ticket,
+        }
     }
 
     async fn until(&self, condition: impl Fn(&State) -> bool) {
@@ -154,7 +163,7 @@ impl State {
     }
 }
 
-impl Drop for Ticket {
+impl Drop for ActivityGuard {
     fn drop(&mut self) {
         self.contention.state.lock().activities.remove(&self.number);
         self.contention.release(&self.reader);

@@ -20,7 +20,7 @@ use holdfast_kv::{Claims, ReadPoint, TxnPart};
 use holdfast_runtime::{BoxFuture, Deadline, spawn, stall_point};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::waiter::{Interruption, Waiter};
+use super::waiter::{WaitError, Waiter};
 use crate::error::ReadError;
 use crate::replica::Replica;
 
@@ -83,8 +83,7 @@ impl Replica {
         loop {
             // It fails while a snapshot replaces the state. `CutOff` means that this replica is not
             // keeping up with a leader.
-            let (point, parts) =
-                self.reader().point_with_parts().map_err(|_| Interruption::CutOff)?;
+            let (point, parts) = self.reader().point_with_parts().map_err(|_| WaitError::CutOff)?;
             // A Raft snapshot can end a wait although the part is still stored afterwards. A part
             // is *overdue* if it claims a key whose TTL has passed.
             let is_awaited = |part: &&TxnPart| {
@@ -117,20 +116,20 @@ impl Replica {
             }
             rounds += 1;
             // For simulations, `sometimes!` records a rare state, and `stall_point` may pause the
-            // task. `in_order` lets the next waiter of the queue proceed.
+            // task. `keeping_order` lets the next waiter of the queue proceed.
             sometimes!(READ_WAITED_FOR_CLAIM);
-            waiter.in_order(stall_point("read has waited for claims")).await;
+            waiter.keeping_order(stall_point("read has waited for claims")).await;
         }
     }
 }
 
-impl From<Interruption> for ReadError {
-    fn from(interruption: Interruption) -> Self {
+impl From<WaitError> for ReadError {
+    fn from(interruption: WaitError) -> Self {
         match interruption {
-            Interruption::Full => Self::Overloaded,
-            Interruption::Deadline => Self::Claimed,
-            Interruption::CutOff => Self::NoQuorum("its replica is not up to date".into()),
-            Interruption::Stopped => Self::Stopped,
+            WaitError::Full => Self::Overloaded,
+            WaitError::Deadline => Self::Claimed,
+            WaitError::CutOff => Self::NoQuorum("its replica is not up to date".into()),
+            WaitError::Stopped => Self::Stopped,
         }
     }
 }

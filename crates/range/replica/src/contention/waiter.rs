@@ -16,13 +16,13 @@ use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{BoxFuture, Deadline, timeout};
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 
-use super::Queued;
+use super::PriorityWaiter;
 use crate::leadership::ReplicationState;
 use crate::options::READS_WAITING_MAX;
-use crate::replica::Inner;
+use crate::replica::ReplicaState;
 
 /// Interval at which a waiting request checks whether it still has a reason to wait here.
-pub(super) const RECHECK: Duration = Duration::from_millis(100);
+pub(super) const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum size of the requests that wait for the claims of one replica, bytes.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 /// The smallest size that a request is counted with, which bounds the number of requests.
@@ -37,7 +37,7 @@ type Acquire = BoxFuture<'static, Result<OwnedSemaphorePermit, AcquireError>>;
 /// A request that may have to wait. Dropping it leaves the queue.
 pub(super) struct Waiter<'a> {
     /// The state of the replica.
-    inner: &'a Inner,
+    inner: &'a ReplicaState,
     deadline: Deadline,
     /// Its sequence number (*ticket*) and its size, from the first wait on.
     admitted: Option<(u64, usize)>,
@@ -51,7 +51,7 @@ pub(super) struct Waiter<'a> {
 }
 
 /// The reason why a request stops waiting.
-pub(super) enum Interruption {
+pub(super) enum WaitError {
     /// The waiting requests have reached [`WAITING_BYTES_MAX`].
     Full,
     Deadline,
@@ -61,7 +61,7 @@ pub(super) enum Interruption {
 }
 
 impl<'a> Waiter<'a> {
-    pub(super) fn new(inner: &'a Inner, deadline: Deadline) -> Self {
+    pub(super) fn new(inner: &'a ReplicaState, deadline: Deadline) -> Self {
         let waited = Duration::ZERO;
         Self { inner, deadline, admitted: None, acquire: None, permit: None, waits: 0, waited }
     }
@@ -75,7 +75,7 @@ impl<'a> Waiter<'a> {
         holder: u64,
         bytes: usize,
         priority: Option<(Arc<Claims>, Option<Attempt>)>,
-    ) -> Result<(), Interruption> {
+    ) -> Result<(), WaitError> {
         if self.acquire.as_ref().is_some_and(|(awaited, _)| *awaited == holder) {
             return Ok(());
         }
@@ -83,7 +83,7 @@ impl<'a> Waiter<'a> {
         if self.admitted.is_none() {
             let bytes = bytes.max(REQUEST_BYTES_MIN);
             if state.waiting_bytes + bytes > WAITING_BYTES_MAX {
-                return Err(Interruption::Full);
+                return Err(WaitError::Full);
             }
             state.waiting_bytes += bytes;
             state.last_ticket += 1;
@@ -91,8 +91,8 @@ impl<'a> Waiter<'a> {
         }
         if let (Some((ticket, _)), Some((claims, attempt))) = (self.admitted, priority) {
             let is_starving = attempt.is_none() && self.waits >= STARVING_WAITS;
-            let starving_until = is_starving.then(|| Deadline::after(RECHECK));
-            state.queued.insert(ticket, Queued { claims, attempt, starving_until });
+            let starving_until = is_starving.then(|| Deadline::after(RECHECK_INTERVAL));
+            state.queued.insert(ticket, PriorityWaiter { claims, attempt, starving_until });
         }
         let queue = if state.has_claims(holder, &self.inner.reader) {
             state.queues.entry(holder).or_insert_with(|| Semaphore::new(0).into()).clone()
@@ -103,18 +103,18 @@ impl<'a> Waiter<'a> {
         Ok(())
     }
 
-    /// Waits to reach the head of the queue. Returns false after [`RECHECK`], and stays queued
-    /// then.
-    pub(super) async fn wait(&mut self) -> Result<bool, Interruption> {
+    /// Waits to reach the head of the queue. Returns false after [`RECHECK_INTERVAL`], and stays
+    /// queued then.
+    pub(super) async fn wait(&mut self) -> Result<bool, WaitError> {
         let Some((holder, mut acquire)) = self.acquire.take() else { return Ok(true) };
         // Attributes this time to the claim in the request's latency breakdown.
         let _wait = stages::wait(Stage::Claim);
         let began = self.inner.clock.monotonic();
-        let limit = RECHECK.min(self.deadline.remaining());
-        let permit = self.in_order(timeout(limit, &mut acquire)).await;
+        let limit = RECHECK_INTERVAL.min(self.deadline.remaining());
+        let permit = self.keeping_order(timeout(limit, &mut acquire)).await;
         self.waited += self.inner.clock.monotonic().saturating_sub(began);
         if self.deadline.has_passed() {
-            return Err(Interruption::Deadline);
+            return Err(WaitError::Deadline);
         }
         if let Ok(permit) = permit {
             self.permit = permit.ok();
@@ -123,15 +123,15 @@ impl<'a> Waiter<'a> {
         }
         self.acquire = Some((holder, acquire));
         match self.inner.leadership.replication_state() {
-            _ if !self.inner.health.is_good() => Err(Interruption::Stopped),
+            _ if !self.inner.health.is_healthy() => Err(WaitError::Stopped),
             ReplicationState::Current => Ok(false),
-            _ => Err(Interruption::CutOff),
+            _ => Err(WaitError::CutOff),
         }
     }
 
     /// Runs `next`, and releases the permit after its first poll, in which `next` joins its own
     /// queue.
-    pub(super) async fn in_order<T>(&mut self, next: impl Future<Output = T>) -> T {
+    pub(super) async fn keeping_order<T>(&mut self, next: impl Future<Output = T>) -> T {
         let mut next = pin!(next);
         let polls = poll_fn(|context| {
             let _permit = self.permit.take();

@@ -25,7 +25,7 @@ use holdfast_env::defect;
 use holdfast_model::{ReplicaId, Term};
 
 use super::Leadership;
-use crate::range_time::{LeaderTime, Origin, RangeTime};
+use crate::range_time::{ClockOrigin, LeaderTime, RangeTime};
 
 /// Number of times that a leader whose clock has not started polls for the agreed wall time.
 const AGREEMENT_POLLS: u32 = 50;
@@ -40,11 +40,11 @@ pub(crate) type AgreedWall = dyn Fn() -> Option<Duration> + Send + Sync;
 
 /// Range time, as far as this replica knows.
 #[derive(Default)]
-pub(super) struct Times {
+pub(super) struct ClockState {
     /// The running clock of this leadership.
     running: Option<RangeTime>,
     /// The starting point of this leadership's clock, while it waits for the agreed wall time.
-    starting: Option<Origin>,
+    starting: Option<ClockOrigin>,
     /// Milliseconds by which the applied range clock was behind wall time, if that is known.
     applied_lag_ms: Option<i64>,
     /// Range time received from a leader since this process began, or known when this replica last
@@ -135,7 +135,7 @@ impl Leadership {
         // An entry from the future shows that the clocks cannot determine its age.
         let by_wall = (wall + self.timings.clock_offset_max).checked_sub(stamped);
         let by_wall = by_wall.map_or(wall, |_| wall.saturating_sub(stamped));
-        // `unwritten_for` is the time since the last command that was applied here.
+        // `time_since_last_write` is the time since the last command that was applied here.
         by_wall.max(self.unwritten_for().min(wall))
     }
 
@@ -280,13 +280,13 @@ impl Leadership {
     }
 
     /// Returns the last range time in the log, which holds everything that was promised.
-    fn origin(&self, applied_ms: u64, applied_lag_ms: Option<i64>, now: Duration) -> Origin {
+    fn origin(&self, applied_ms: u64, applied_lag_ms: Option<i64>, now: Duration) -> ClockOrigin {
         let applied_at = Duration::from_nanos(self.applied_at_nanos.load(Ordering::Acquire));
         // The log may hold entries that are not applied yet, since this process does not know that
         // they are committed. They may have arrived just now, so no time is added to theirs.
         let last = (self.last_stamp)();
         let ahead = Duration::from_millis(last.clock_ms.saturating_sub(applied_ms));
-        Origin {
+        ClockOrigin {
             clock_ms: applied_ms.max(last.clock_ms),
             reached_at: applied_at.saturating_add(ahead).min(now),
             lag_ms: if last.clock_ms >= applied_ms { last.lag_ms } else { applied_lag_ms },
@@ -295,7 +295,7 @@ impl Leadership {
 
     /// Starts a clock that waits for the agreed wall time, if that is known or the wait is over.
     /// Returns whether no clock waits any more.
-    fn try_start(&self, times: &mut Times, is_wait_over: bool) -> bool {
+    fn try_start(&self, times: &mut ClockState, is_wait_over: bool) -> bool {
         let Some(origin) = times.starting else { return true };
         let agreed = self.agreed_wall();
         if agreed.is_none() && origin.needs_wall() && !is_wait_over {

@@ -14,7 +14,7 @@ use holdfast_env::lock::Mutex;
 use holdfast_model::{NodeId, ReplicaId, Term};
 use tokio::sync::{Notify, watch};
 
-use self::clock::{AgreedWall, LookUpStamp, Times};
+use self::clock::{AgreedWall, ClockState, LookUpStamp};
 pub(crate) use self::clock::{IDLE_WAIT_MAX, LastStamp, REQUEST_WAIT_MAX};
 use crate::options::Timings;
 use crate::raft::types::Membership;
@@ -89,7 +89,7 @@ pub(crate) struct Leadership {
     members: Mutex<Vec<NodeId>>,
     /// Range time as far as this replica knows it. A lock, because leadership changes on another
     /// task than the one that stamps; never held across an await.
-    times: Mutex<Times>,
+    times: Mutex<ClockState>,
     /// Notified when range time starts to run at a new leader, which may first have to wait for the
     /// nodes to agree on the wall time.
     started: Notify,
@@ -97,9 +97,9 @@ pub(crate) struct Leadership {
     /// leader's range time starts from this or from the last stamp in its log, whichever is later.
     applied_clock_ms: AtomicU64,
     applied_at_nanos: AtomicU64,
-    /// The latest term of this leader that is *settled*: it has applied the earlier terms and
-    /// expired what was due, so it may serve reads.
-    settled: watch::Sender<Term>,
+    /// The latest term in which this leader is ready for reads: it has applied the earlier terms,
+    /// and expired what was due.
+    ready_term: watch::Sender<Term>,
 }
 
 impl Leadership {
@@ -129,7 +129,7 @@ impl Leadership {
             started: Notify::new(),
             applied_clock_ms: AtomicU64::new(0),
             applied_at_nanos: AtomicU64::new(u64::MAX),
-            settled: watch::Sender::new(Term::default()),
+            ready_term: watch::Sender::new(Term::default()),
         }
     }
 
@@ -221,30 +221,30 @@ impl Leadership {
 
     /// Notes that the range clock has caught up with the time of `term`, a term of our own: data
     /// that expired while the range had no leader is no longer shown.
-    pub(crate) fn settle(&self, term: Term) {
-        self.settled.send_if_modified(|settled| {
-            let is_news = *settled < term;
-            *settled = term.max(*settled);
+    pub(crate) fn mark_ready_for_reads(&self, term: Term) {
+        self.ready_term.send_if_modified(|ready_term| {
+            let is_news = *ready_term < term;
+            *ready_term = term.max(*ready_term);
             is_news
         });
     }
 
-    /// Whether the current term, if it is one of our own, is settled.
-    pub(crate) fn is_settled(&self) -> bool {
-        *self.settled.borrow() >= self.info().term
+    /// Whether this leader is ready for reads in the current term.
+    pub(crate) fn is_ready_for_reads(&self) -> bool {
+        *self.ready_term.borrow() >= self.info().term
     }
 
-    /// Waits until the current term is settled or over.
-    pub(crate) async fn settled(&self) {
-        if self.is_settled() {
+    /// Waits until this leader is ready for reads, or its term is over.
+    pub(crate) async fn await_ready_for_reads(&self) {
+        if self.is_ready_for_reads() {
             return;
         }
         let term = self.info().term;
-        let mut settled = self.settled.subscribe();
+        let mut ready_term = self.ready_term.subscribe();
         let mut leaders = self.watch();
         // Both senders live as long as `self`, so neither wait fails.
         tokio::select! {
-            _ = settled.wait_for(|settled| *settled >= term) => {}
+            _ = ready_term.wait_for(|ready_term| *ready_term >= term) => {}
             _ = leaders.wait_for(|info| info.role != Role::Leader || info.term != term) => {}
         }
     }

@@ -12,7 +12,7 @@
 //!
 //! Invariants:
 //! * The mark follows every command that was queued before the close, and precedes all later ones.
-//! * The mark is appended after [`Gate::open`], or never.
+//! * The mark is appended after [`CutGate::open`], or never.
 //! * A mark counts only if it commits in the term that the replica led before the close.
 //!
 //! `docs/internals/backups.md` explains why these make a cut consistent.
@@ -75,7 +75,7 @@ pub enum MarkError {
     /// The replica has not led the range in one term from the close to the commit.
     #[error("its leader changed")]
     LeaderChanged,
-    /// Commands were let through before [`Gate::open`].
+    /// Commands were let through before [`CutGate::open`].
     #[error("its node had to resume writes before all nodes had paused them")]
     Expired,
     /// The deadline passed.
@@ -86,7 +86,7 @@ pub enum MarkError {
     Failed(String),
 }
 
-/// The packer's end of a [`Gate`].
+/// The packer's end of a [`CutGate`].
 pub(super) struct ClosedGate {
     is_open: watch::Receiver<bool>,
     held_until: Deadline,
@@ -116,7 +116,7 @@ impl Replica {
     pub async fn close_gate(&self, gate: &Gate, mark: Mark) -> Result<PendingMark, MarkError> {
         // Read before the close: a leader that is elected later may have later writes.
         let leader = self.leader();
-        if leader.role != Role::Leader || !self.inner.health.is_good() {
+        if leader.role != Role::Leader || !self.inner.health.is_healthy() {
             return Err(MarkError::LeaderChanged);
         }
         let state = Arc::new(ProposalState::default());

@@ -14,12 +14,12 @@
 //! A deadline can pass at any point. If the packer has not taken the command yet, the caller
 //! withdraws it, and knows that it was not executed. Otherwise the outcome is unknown.
 //!
-//! A *range* is the shard that the replica belongs to. `gate` pauses its writes so that a backup
-//! can record a consistent revision (a *mark*) in all ranges. `growth` decides whether commands
-//! that add data are accepted.
+//! A *range* is the shard that the replica belongs to. A [`CutGate`] pauses its writes, so that a
+//! backup can record a revision of all ranges at the same instant. [`Backpressure`] decides whether
+//! commands that add data are accepted.
 
+mod backpressure;
 mod gate;
-mod growth;
 mod packer;
 
 use std::sync::Arc;
@@ -36,22 +36,22 @@ use openraft::errors::ForwardToLeader;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 
+use self::backpressure::pause;
+pub(crate) use self::backpressure::{Backpressure, WriteStall};
+pub use self::backpressure::{ends_transactions, grows};
 use self::gate::ClosedGate;
 pub use self::gate::{Gate, MarkError, Marked, PendingMark};
-use self::growth::pause;
-pub(crate) use self::growth::{Growth, NoGrowth};
-pub use self::growth::{ends_transactions, grows};
 pub(crate) use self::packer::Packer;
 use crate::admission::{Admission, Permit};
 use crate::error::ProposeError;
 use crate::leadership::{Leadership, Role};
 use crate::options::PROPOSALS_WAITING_MAX;
-use crate::raft::tail::Tail;
+use crate::raft::tail::LogTail;
 use crate::raft::types::TypeConfig;
-use crate::removals::{IntervalKeys, keys_removed, read_keys_removed};
+use crate::removals::{RangeDeleteEstimate, keys_removed, read_keys_removed};
 use crate::request_queue;
 use crate::split::holds::ChangePermit;
-use crate::unapplied::{Unapplied, shortest_lifetime_ms};
+use crate::unapplied::{UnappliedTtls, shortest_lifetime_ms};
 
 /// Time that an overloaded client is asked to wait.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
@@ -150,14 +150,14 @@ pub(crate) struct Proposer {
     range_budget: Arc<Admission>,
     node_budget: Arc<Admission>,
     /// Decides whether commands that add data are accepted.
-    growth: Arc<Growth>,
+    backpressure: Arc<Backpressure>,
     reader: Reader,
     /// Estimates how many keys the deletion of an interval removes.
-    intervals: IntervalKeys,
+    intervals: RangeDeleteEstimate,
     /// Threads that may wait for the disk.
     reads: Pool,
-    tail: Arc<Tail>,
-    pub(crate) unapplied: Arc<Unapplied>,
+    tail: Arc<LogTail>,
+    pub(crate) unapplied: Arc<UnappliedTtls>,
 }
 
 impl Proposer {
@@ -165,18 +165,18 @@ impl Proposer {
         leadership: Arc<Leadership>,
         range_budget: Arc<Admission>,
         node_budget: Arc<Admission>,
-        growth: Arc<Growth>,
+        backpressure: Arc<Backpressure>,
         (reader, reads): (Reader, Pool),
-        tail: Arc<Tail>,
+        tail: Arc<LogTail>,
     ) -> (Self, mpsc::Receiver<Box<Proposal>>) {
         let (queue, proposals) = request_queue::channel(PROPOSALS_WAITING_MAX);
-        let intervals = IntervalKeys::default();
+        let intervals = RangeDeleteEstimate::default();
         let proposer = Self {
             queue,
             leadership,
             range_budget,
             node_budget,
-            growth,
+            backpressure,
             reader,
             intervals,
             reads,
@@ -197,8 +197,9 @@ impl Proposer {
         }
         // The last result is as old as the range's last entry, and the disk may have filled since.
         let is_full = self.node_budget.refuses_growth();
-        let growth = if is_full { self.growth.resample() } else { self.growth.check() };
-        match growth {
+        let backpressure =
+            if is_full { self.backpressure.resample() } else { self.backpressure.check() };
+        match backpressure {
             Ok(0) => {}
             found if grows(command) => self.slow_down(found, deadline).await?,
             _ => {}
@@ -305,15 +306,15 @@ impl Proposer {
     /// further behind they are: writers slow down to the speed of the disk before they are refused.
     async fn slow_down(
         &self,
-        found: Result<u32, NoGrowth>,
+        found: Result<u32, WriteStall>,
         deadline: Deadline,
     ) -> Result<(), ProposeError> {
         let overload = found.map_err(|reason| match reason {
-            NoGrowth::Overrun => {
+            WriteStall::CompactionDebt => {
                 overloaded("flushes and compactions of the range are falling behind")
             }
-            NoGrowth::Unwritten => ProposeError::DiskBehind { retry_after: RETRY_AFTER },
-            NoGrowth::Full => ProposeError::DiskFull,
+            WriteStall::JournalBacklog => ProposeError::DiskBehind { retry_after: RETRY_AFTER },
+            WriteStall::Full => ProposeError::DiskFull,
         })?;
         holdfast_env::sometimes!(WRITE_SLOWED);
         let _wait = stages::wait(Stage::Admission);
@@ -325,14 +326,14 @@ impl Proposer {
     pub(crate) fn refuse_growth(&self, refuse: bool) {
         if self.range_budget.refuses_growth() != refuse {
             self.range_budget.refuse_growth(refuse);
-            // While nothing is refused, growth is sampled only once per entry.
-            let _ = self.growth.resample();
+            // While nothing is refused, backpressure is sampled only once per entry.
+            let _ = self.backpressure.resample();
         }
     }
 
     /// Whether the disk or the journal has no space for commands that add data to the range.
     pub(crate) fn refuses_growth(&self) -> bool {
-        self.growth.is_full()
+        self.backpressure.is_full()
     }
 
     /// Bytes of the range's commands in flight.

@@ -25,17 +25,19 @@ use openraft::errors::ClientWriteError;
 use smallvec::SmallVec;
 use tokio::sync::{Notify, mpsc};
 
-use super::{Committed, Growth, Proposal, ProposedSplit, Proposer, Responder, leader_of};
+use super::{Backpressure, Committed, Proposal, ProposedSplit, Proposer, Responder, leader_of};
 use crate::admission::journal_reserve;
 use crate::error::ProposeError;
-use crate::gather::gather;
+use crate::gather::yield_until_idle;
 use crate::leadership::{Leadership, REQUEST_WAIT_MAX};
-use crate::options::{BYTES_WORTH, COMMANDS_WORTH, ENTRIES_IN_FLIGHT_MAX, ENTRY_BYTES_MAX};
-use crate::raft::Group;
-use crate::raft::types::{Callback, Encoded, TypeConfig, WriteResult};
+use crate::options::{
+    ENTRIES_IN_FLIGHT_MAX, ENTRY_BYTES_MAX, PIPELINE_BYTES_MIN, PIPELINE_COMMANDS_MIN,
+};
+use crate::raft::RaftHandle;
+use crate::raft::types::{Callback, EncodedCommands, TypeConfig, WriteResult};
 use crate::removals::KEYS_PER_ENTRY_MAX;
 use crate::sleep::Sleep;
-use crate::unapplied::Unapplied;
+use crate::unapplied::UnappliedTtls;
 
 /// Maximum number of commands of one entry; bounds the work of packing and apply between two
 /// yields.
@@ -44,7 +46,7 @@ const COMMANDS_PER_ENTRY_MAX: usize = 1_024;
 const ENTRY_HEAD_BYTES: usize = 1_024;
 /// Number of consecutive entries with a single command after which the packer stops yielding for
 /// more commands. It starts again after an entry with several.
-const SINGLES_MIN: u32 = 8;
+const SINGLE_COMMAND_ENTRIES_MIN: u32 = 8;
 /// Interval at which a blocked packer checks that this leader still has its lease.
 const LEASE_POLL: Duration = Duration::from_millis(50);
 
@@ -116,21 +118,21 @@ impl Batch {
     }
 
     /// Encodes the entry with its timestamp, and the lag of that timestamp behind wall time.
-    fn pack(&mut self, stamp_ms: u64, lag_ms: Option<i64>) -> Encoded {
+    fn pack(&mut self, stamp_ms: u64, lag_ms: Option<i64>) -> EncodedCommands {
         assert!(self.split.is_none() || self.count == 1, "a split has an entry of its own");
         let envelope = match &self.split {
             Some(proposed) => Envelope::pack_split(stamp_ms, lag_ms, &proposed.split),
             None => Envelope::pack_with_lag(stamp_ms, lag_ms, &self.commands),
         };
         self.commands.clear();
-        Encoded(envelope)
+        EncodedCommands(envelope)
     }
 
     /// Returns the number of entries that may be in flight after this one. An entry has a fixed
-    /// cost, which `COMMANDS_WORTH` commands or `BYTES_WORTH` bytes justify. Behind a smaller
-    /// entry, the next commands wait and share one.
+    /// cost, which `PIPELINE_COMMANDS_MIN` commands or `PIPELINE_BYTES_MIN` bytes justify. Behind a
+    /// smaller entry, the next commands wait and share one.
     fn entries_max(&self) -> usize {
-        let is_worth_it = self.count >= COMMANDS_WORTH || self.bytes >= BYTES_WORTH;
+        let is_worth_it = self.count >= PIPELINE_COMMANDS_MIN || self.bytes >= PIPELINE_BYTES_MIN;
         if is_worth_it { ENTRIES_IN_FLIGHT_MAX } else { 1 }
     }
 }
@@ -140,13 +142,13 @@ pub(crate) struct Packer {
     proposals: mpsc::Receiver<Box<Proposal>>,
     /// A proposal taken out of the queue that did not fit into the last entry.
     carried: Option<Box<Proposal>>,
-    raft: Group,
+    raft: RaftHandle,
     leadership: Arc<Leadership>,
     /// Decides whether commands that add data are accepted, or rejected for lack of space.
-    growth: Arc<Growth>,
+    backpressure: Arc<Backpressure>,
     in_flight: Arc<InFlight>,
     /// The entries in flight that start a TTL, for which reads may have to wait.
-    unapplied: Arc<Unapplied>,
+    unapplied: Arc<UnappliedTtls>,
     /// Time for which openraft accepts a leader's writes although no quorum acknowledges it.
     lease: Duration,
     clock: Arc<dyn Clock>,
@@ -161,7 +163,7 @@ pub(crate) struct Packer {
 impl Packer {
     pub(crate) fn new(
         proposals: mpsc::Receiver<Box<Proposal>>,
-        raft: Group,
+        raft: RaftHandle,
         proposer: &Proposer,
         lease: Duration,
         clock: Arc<dyn Clock>,
@@ -169,7 +171,7 @@ impl Packer {
         sleep: Arc<Sleep>,
     ) -> Self {
         let leadership = proposer.leadership.clone();
-        let growth = proposer.growth.clone();
+        let backpressure = proposer.backpressure.clone();
         let (in_flight, batch) = (Arc::default(), Batch::default());
         let (carried, singles) = (None, 0);
         Self {
@@ -177,7 +179,7 @@ impl Packer {
             carried,
             raft,
             leadership,
-            growth,
+            backpressure,
             in_flight,
             unapplied: proposer.unapplied.clone(),
             lease,
@@ -210,15 +212,15 @@ impl Packer {
             self.sleep.wake_for_entry().await;
             // Before every entry: a range that wrote nothing for a while does not know that the
             // journal is full by now.
-            let _ = self.growth.resample();
-            if !self.has_room(first.command.len()).await {
+            let _ = self.backpressure.resample();
+            if !self.await_capacity(first.command.len()).await {
                 let leader = self.leadership.leader();
                 let leader = if self.leadership.is_leader() { None } else { leader };
                 fail_all([first.responder], &ProposeError::NotLeader { leader });
                 continue;
             }
-            if self.singles < SINGLES_MIN {
-                gather(&*self.clock).await;
+            if self.singles < SINGLE_COMMAND_ENTRIES_MIN {
+                yield_until_idle(&*self.clock).await;
             }
             let responders = self.pack(first);
             self.singles = if responders.len() == 1 { self.singles.saturating_add(1) } else { 0 };
@@ -232,7 +234,7 @@ impl Packer {
     /// if that may never happen. The entries of a partitioned leader stay in flight until it
     /// reconnects, and commands must not wait behind them, because another leader would accept
     /// them.
-    async fn has_room(&self, bytes: usize) -> bool {
+    async fn await_capacity(&self, bytes: usize) -> bool {
         while self.in_flight.has(self.batch.entries_max()) || self.is_log_full(bytes) {
             if !self.may_commit() {
                 return false;
@@ -249,15 +251,15 @@ impl Packer {
     /// core would wait for it, and could not purge meanwhile. Range 0, which refuses nothing, may
     /// also use the reserve that others leave. `bytes` is the length of the first command.
     fn is_log_full(&self, bytes: usize) -> bool {
-        let has_room = || {
-            let entry_bytes = if self.growth.is_system {
+        let has_space = || {
+            let entry_bytes = if self.backpressure.is_system {
                 bytes as u64 + journal_reserve(&self.journal, true)
             } else {
                 ENTRY_BYTES_MAX.min(self.journal.entry_bytes_max()) as u64
             };
             self.journal.has_room(entry_bytes)
         };
-        self.journal.is_catching_up(bytes as u64) || !self.journal.accepts_writes() && !has_room()
+        self.journal.is_catching_up(bytes as u64) || !self.journal.accepts_writes() && !has_space()
     }
 
     /// Whether openraft would accept an entry now: this replica leads, and its lease is valid.
@@ -388,10 +390,10 @@ mod tests {
 
     #[test]
     fn a_range_that_writes_nothing_more_keeps_no_command_in_memory() {
-        let (command, mut batch) = (Bytes::from(vec![7; BYTES_WORTH]), Batch::default());
+        let (command, mut batch) = (Bytes::from(vec![7; PIPELINE_BYTES_MIN]), Batch::default());
         assert_eq!(batch.entries_max(), 1);
         batch.add(command.clone());
-        assert!(batch.pack(1, None).0.len() > BYTES_WORTH);
+        assert!(batch.pack(1, None).0.len() > PIPELINE_BYTES_MIN);
         assert!(command.is_unique());
         assert_eq!(batch.entries_max(), ENTRIES_IN_FLIGHT_MAX, "it was worth its cost");
         batch.clear();

@@ -22,7 +22,7 @@ use holdfast_model::{ReplicaId, Term};
 use openraft::async_runtime::WatchReceiver;
 
 use crate::leadership::Leadership;
-use crate::raft::Group;
+use crate::raft::RaftHandle;
 use crate::raft::types::Vote;
 
 /// The acknowledgements that a leader has received.
@@ -31,7 +31,7 @@ pub(crate) struct QuorumAcks {
     lease: Duration,
     leadership: Arc<Leadership>,
     /// openraft's handle of the Raft group. Unset until openraft is built.
-    raft: OnceLock<Group>,
+    raft: OnceLock<RaftHandle>,
     /// Term and sending time of the latest shared heartbeat that a quorum has accepted.
     shared_at: Mutex<Option<(Term, Duration)>>,
     /// The longest recent round trip of a heartbeat; at most a lease.
@@ -45,7 +45,7 @@ impl QuorumAcks {
     }
 
     /// Follows the acknowledgements that openraft gets from now on.
-    pub(crate) fn follow(&self, raft: &Group) {
+    pub(crate) fn follow(&self, raft: &RaftHandle) {
         // There is one openraft for each replica, so it is never set twice.
         let _ = self.raft.set(raft.clone());
     }
@@ -63,7 +63,7 @@ impl QuorumAcks {
     /// does not respond. And while such a session reads the log, a purge of the log blocks
     /// openraft's main task.
     pub(crate) fn session_obsolete(&self, member: ReplicaId) -> impl Future<Output = ()> + use<> {
-        let metrics = self.raft.get().map(Group::server_metrics);
+        let metrics = self.raft.get().map(RaftHandle::server_metrics);
         async move {
             let Some(mut metrics) = metrics else { return std::future::pending().await };
             let leader = metrics.borrow_watched().vote.leader_id;
@@ -153,12 +153,12 @@ impl QuorumAcks {
 
     /// Whether openraft's lease lasts beyond the response to a heartbeat that is sent now, if that
     /// takes `next_takes`. Then the response to an earlier heartbeat can be given up.
-    pub(crate) fn can_spare_one(&self, next_takes: Duration) -> bool {
+    pub(crate) fn can_abandon_heartbeat(&self, next_takes: Duration) -> bool {
         self.raft_ago().is_some_and(|ago| ago + next_takes < self.lease * 9 / 10)
     }
 
     /// Whether a quorum has responded within the lease.
-    pub(crate) fn is_followed(&self) -> bool {
+    pub(crate) fn has_recent_quorum(&self) -> bool {
         self.last_ago().is_some_and(|ago| ago < self.lease) || self.leadership.is_only_voter()
     }
 

@@ -32,7 +32,9 @@ use holdfast_kv::Envelope;
 use holdfast_model::{LogIndex, NodeId, ReplicaId, Term};
 
 use crate::error::{Error, Result};
-use crate::raft::types::{Encoded, Entry, LeaderId, LogId, Membership, Payload, RaftNode, Vote};
+use crate::raft::types::{
+    EncodedCommands, Entry, LeaderId, LogId, Membership, Payload, RaftNode, Vote,
+};
 
 const VOTE_FORMAT: u8 = 1;
 const VOTE_BYTES: usize = 18;
@@ -123,7 +125,7 @@ pub(crate) fn decode_membership(mut bytes: &[u8]) -> Result<Membership> {
 pub(crate) fn encode_payload(payload: &Payload) -> Bytes {
     match payload {
         Payload::Blank => Bytes::new(),
-        Payload::Normal(Encoded(bytes)) => bytes.clone(),
+        Payload::Normal(EncodedCommands(bytes)) => bytes.clone(),
         Payload::Membership(membership) => {
             let mut buffer = BytesMut::new();
             buffer.put_u8(MEMBERSHIP_TAG);
@@ -140,13 +142,13 @@ pub(crate) fn decode_payload(bytes: Bytes) -> Result<Payload> {
         Some(&MEMBERSHIP_TAG) => {
             Payload::Membership(decode_membership(bytes.get(1..).unwrap_or_default())?)
         }
-        Some(_) => Payload::Normal(Encoded(bytes)),
+        Some(_) => Payload::Normal(EncodedCommands(bytes)),
     })
 }
 
 /// Whether an entry is a `Split`, the command that divides a shard into two.
 pub(crate) fn has_split(entry: &Entry) -> bool {
-    matches!(&entry.payload, Payload::Normal(Encoded(bytes)) if Envelope::is_split(bytes))
+    matches!(&entry.payload, Payload::Normal(EncodedCommands(bytes)) if Envelope::is_split(bytes))
 }
 
 /// Whether the encoded payload of an entry is a `Split`.
@@ -191,7 +193,7 @@ pub(crate) fn log_id(term: u64, leader: u64, index: u64) -> LogId {
 pub(crate) fn to_kv_entry(entry: &Entry) -> holdfast_kv::LogEntry {
     let kind = match &entry.payload {
         Payload::Blank => holdfast_kv::Kind::Blank,
-        Payload::Normal(Encoded(bytes)) => holdfast_kv::Kind::Normal(bytes.clone()),
+        Payload::Normal(EncodedCommands(bytes)) => holdfast_kv::Kind::Normal(bytes.clone()),
         Payload::Membership(membership) => {
             holdfast_kv::Kind::Membership(encode_membership(membership))
         }
@@ -263,9 +265,11 @@ mod tests {
     #[test]
     fn payloads_of_each_kind_come_back_as_they_were() {
         let envelope = holdfast_kv::Envelope::pack(9, &[]);
-        for payload in
-            [Payload::Blank, Payload::Normal(Encoded(envelope)), Payload::Membership(joint())]
-        {
+        for payload in [
+            Payload::Blank,
+            Payload::Normal(EncodedCommands(envelope)),
+            Payload::Membership(joint()),
+        ] {
             assert_eq!(decode_payload(encode_payload(&payload)).unwrap(), payload);
         }
     }

@@ -11,8 +11,8 @@ use openraft::Membership;
 use crate::error::{Error, Result};
 use crate::raft::codec;
 use crate::raft::types::{
-    AppendEntries, AppendError, AppendResult, Entry, LeaderId, LogId, StoredMembership, Transfer,
-    Vote, VoteRequest, VoteResponse,
+    AppendEntries, AppendError, AppendResult, Entry, LeaderId, LogId, StoredMembership,
+    TransferLeaderRequest, Vote, VoteRequest, VoteResponse,
 };
 
 pub(crate) fn vote_to_wire(vote: &Vote) -> peer::Vote {
@@ -164,7 +164,7 @@ pub(crate) fn vote_response_from_wire(response: &peer::VoteResponse) -> Result<V
     })
 }
 
-pub(crate) fn transfer_to_wire(request: &Transfer) -> peer::TransferLeader {
+pub(crate) fn transfer_to_wire(request: &TransferLeaderRequest) -> peer::TransferLeader {
     peer::TransferLeader {
         from_leader: Some(vote_to_wire(request.from_leader())),
         to_replica: request.to_node_id().0,
@@ -172,8 +172,8 @@ pub(crate) fn transfer_to_wire(request: &Transfer) -> peer::TransferLeader {
     }
 }
 
-pub(crate) fn transfer_from_wire(request: &peer::TransferLeader) -> Result<Transfer> {
-    Ok(Transfer::new(
+pub(crate) fn transfer_from_wire(request: &peer::TransferLeader) -> Result<TransferLeaderRequest> {
+    Ok(TransferLeaderRequest::new(
         vote_from_wire(request.from_leader.as_ref())?,
         ReplicaId(request.to_replica),
         request.last_log_id.as_ref().map(log_id_from_wire),
@@ -194,7 +194,7 @@ pub(crate) fn membership_from_header(header: &peer::SnapshotHeader) -> Result<St
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::types::{Encoded, Payload};
+    use crate::raft::types::{EncodedCommands, Payload};
 
     fn request() -> AppendEntries {
         let entry = |index, payload| Entry { log_id: codec::log_id(3, 1001, index), payload };
@@ -203,7 +203,7 @@ mod tests {
             prev_log_id: Some(codec::log_id(2, 1000, 6)),
             entries: vec![
                 entry(7, Payload::Blank),
-                entry(8, Payload::Normal(Encoded(holdfast_kv::Envelope::pack(1, &[])))),
+                entry(8, Payload::Normal(EncodedCommands(holdfast_kv::Envelope::pack(1, &[])))),
             ],
             leader_commit: Some(codec::log_id(2, 1000, 5)),
         }

@@ -14,15 +14,15 @@ use std::time::Duration;
 
 use holdfast_env::Clock;
 
-use crate::options::DISK_SILENCE_MAX;
+use crate::options::DISK_HANG_TIMEOUT;
 
 /// Time after which a waiting core is sent nothing more until it continues.
-const LONG: Duration = Duration::from_secs(1);
+const LONG_WAIT_MIN: Duration = Duration::from_secs(1);
 /// Syncs that a vote may take: two writes in a row, each of which may first wait for a sync that is
 /// in progress.
 const SYNCS_ALLOWED: u32 = 4;
 /// Longest time without a sync for a disk whose last write was slow as well.
-const SLOW_DISK_SILENCE_MAX: Duration = Duration::from_secs(30);
+const SLOW_DISK_HANG_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The waits of one replica's core for the disk.
 pub(crate) struct DiskWait {
@@ -50,12 +50,12 @@ impl DiskWait {
 
     /// Returns the time in which a disk like this one syncs its pending entries and then a vote.
     pub(crate) fn sync_allowance(&self) -> Duration {
-        (SYNCS_ALLOWED * self.last_write()).min(DISK_SILENCE_MAX)
+        (SYNCS_ALLOWED * self.last_write()).min(DISK_HANG_TIMEOUT)
     }
 
     /// Returns the time without any sync after which this disk hangs, rather than being slow.
-    pub(crate) fn disk_silence_max(&self) -> Duration {
-        (DISK_SILENCE_MAX + 2 * self.last_write()).min(SLOW_DISK_SILENCE_MAX)
+    pub(crate) fn hang_timeout(&self) -> Duration {
+        (DISK_HANG_TIMEOUT + 2 * self.last_write()).min(SLOW_DISK_HANG_TIMEOUT)
     }
 
     /// Returns the latency of the last write. It may extend timeouts, but never a leader's
@@ -78,7 +78,7 @@ impl DiskWait {
 
     /// Whether the core has waited for so long that callers must not wait with it.
     pub(crate) fn is_long(&self) -> bool {
-        self.elapsed(&self.since_nanos).is_some_and(|waited| waited >= LONG)
+        self.elapsed(&self.since_nanos).is_some_and(|waited| waited >= LONG_WAIT_MIN)
     }
 
     fn elapsed(&self, nanos: &AtomicU64) -> Option<Duration> {

@@ -25,7 +25,7 @@ use openraft::storage::RaftStateMachine;
 use super::codec::{log_id, to_journal};
 use super::machine::Machine;
 use super::suite::Stores;
-use super::types::{Encoded, Entry, Payload};
+use super::types::{EncodedCommands, Entry, Payload};
 use crate::deps::ApplyPools;
 
 /// Enough keys to make their removal a long batch.
@@ -33,7 +33,7 @@ const KEYS: usize = 2_000;
 
 pub(super) fn entry(index: u64, commands: impl IntoIterator<Item = Operation>) -> Entry {
     let commands: Vec<_> = commands.into_iter().map(|o| Command::single(o).to_bytes()).collect();
-    let payload = Payload::Normal(Encoded(Envelope::pack(1, &commands)));
+    let payload = Payload::Normal(EncodedCommands(Envelope::pack(1, &commands)));
     Entry { log_id: log_id(1, 1000, index), payload }
 }
 
@@ -65,9 +65,8 @@ fn with_removal(test: impl AsyncFnOnce(&mut Machine, Entry)) {
     let disk = Arc::new(SimDisk::new());
     let root = PathBuf::from("/node");
     let stores = Stores { disk, root, built: AtomicU64::new(0) };
-    // `suited` is the state machine, wrapped for openraft's storage test suite.
-    let (_guard, _log, suited) = stores.open();
-    let mut machine = suited.machine;
+    let (_guard, _log, suite_machine) = stores.open();
+    let mut machine = suite_machine.machine;
     machine.pool = pool("clients");
     machine.apply_pools =
         ApplyPools { reads: pool("reads"), long: pool("long"), bulk: pool("bulk") };

@@ -20,7 +20,7 @@ use crate::raft::types::{AppendEntries, Entry, Payload};
 const HELD_MAX: Duration = Duration::from_millis(50);
 /// Bytes of entries that justify the fixed cost of an apply. So few bytes are still in the
 /// journal's cache, and applying them hardly delays other shards.
-const BYTES_WORTH: usize = 16 << 10;
+const APPLY_BATCH_BYTES: usize = 16 << 10;
 
 /// The commits of one replication session (the stream of appends from one leader) that openraft
 /// does not know of yet.
@@ -42,7 +42,7 @@ impl LateCommits {
         now: Duration,
     ) {
         let waited = self.since.map_or(Duration::ZERO, |since| now.saturating_sub(since));
-        let is_worth_it = waited >= HELD_MAX || self.bytes >= BYTES_WORTH;
+        let is_worth_it = waited >= HELD_MAX || self.bytes >= APPLY_BATCH_BYTES;
         if is_awaited || is_worth_it || commits_last(request) {
             *self = Self::default();
         } else if request.leader_commit.take().is_some() {
@@ -63,9 +63,9 @@ fn commits_last(request: &AppendEntries) -> bool {
 /// apply by itself.
 fn weight(entry: &Entry) -> usize {
     match &entry.payload {
-        _ if codec::has_split(entry) => BYTES_WORTH,
+        _ if codec::has_split(entry) => APPLY_BATCH_BYTES,
         Payload::Normal(encoded) => encoded.0.len(),
-        Payload::Blank | Payload::Membership(_) => BYTES_WORTH,
+        Payload::Blank | Payload::Membership(_) => APPLY_BATCH_BYTES,
     }
 }
 
@@ -75,12 +75,12 @@ mod tests {
 
     use super::*;
     use crate::raft::codec::log_id;
-    use crate::raft::types::{Encoded, Vote};
+    use crate::raft::types::{EncodedCommands, Vote};
 
     /// A request with the entries after `prev` up to `last`, each of `bytes`, which shows that
     /// `committed` is committed.
     fn request(prev: u64, last: u64, bytes: usize, committed: u64) -> AppendEntries {
-        let payload = || Payload::Normal(Encoded(vec![7; bytes].into()));
+        let payload = || Payload::Normal(EncodedCommands(vec![7; bytes].into()));
         let entry = |index| Entry { log_id: log_id(1, 1, index), payload: payload() };
         AppendEntries {
             vote: Vote::new_committed(1, ReplicaId(1)),
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn a_large_entry_is_applied_as_soon_as_it_is_committed() {
-        assert_eq!(passed_on(BYTES_WORTH, false), Vec::from_iter(2..=12));
+        assert_eq!(passed_on(APPLY_BATCH_BYTES, false), Vec::from_iter(2..=12));
     }
 
     #[test]

@@ -29,7 +29,7 @@ use crate::options::ENTRY_BYTES_MAX;
 use crate::promises::{self, Promise};
 use crate::raft::codec;
 use crate::raft::disk_wait::DiskWait;
-use crate::raft::tail::Tail;
+use crate::raft::tail::LogTail;
 use crate::raft::types::{Entry, LogId, Payload, TypeConfig, Vote};
 
 /// Bytes read from the journal at a time if a whole range of entries is requested.
@@ -50,7 +50,7 @@ pub(crate) struct LogStore {
     /// Identifies this replica's log in the journal.
     pub(crate) group: GroupId,
     /// The last appended, synced and committed indexes.
-    pub(crate) tail: Arc<Tail>,
+    pub(crate) tail: Arc<LogTail>,
     /// Decides whether a storage error stops the replica or the process.
     pub(crate) health: Arc<Health>,
     /// Times the waits for the disk, to detect one that hangs.
@@ -471,7 +471,7 @@ mod tests {
 
     use super::*;
     use crate::raft::suite::Stores;
-    use crate::raft::types::Encoded;
+    use crate::raft::types::EncodedCommands;
 
     /// Refusals in a row after which a journal counts as full. It also refuses entries while many
     /// wait to be written.
@@ -549,7 +549,7 @@ mod tests {
         let (journal, group) = (log.journal.clone(), log.group);
         // More than the journal holds.
         let envelope = Envelope::pack(1, &[vec![0; 100_000].into()]);
-        let payload = Payload::Normal(Encoded(envelope));
+        let payload = Payload::Normal(EncodedCommands(envelope));
         let entry = |index| Entry { log_id: codec::log_id(1, 9, index), payload: payload.clone() };
         let (sender, mut reported) = TokioOneshot::channel();
         let appended = log.append((1..=LAST).map(entry), IOFlushed::signal(sender));

@@ -3,8 +3,9 @@
 //!
 //! Entries are applied in batches on the replica's *reactor*, a thread that other ranges share, so
 //! apply never waits for a disk. Other threads first *prepare* the batch: they read the keys that
-//! it needs and that are not in memory. The engine flushes the result later, and only once the
-//! journal (the node's log) is durable up to a position that the batch names, its *gate*.
+//! it needs and that are not in memory. Each batch records the current end of the journal (the
+//! node's log). The engine flushes the batch only once the journal is durable up to there, so its
+//! files never get ahead of the log.
 //!
 //! A *long* batch touches many keys, and is applied on another thread, so that it delays no
 //! heartbeats and writes of other ranges. A *heavy* one touches very many, and is applied entry by
@@ -13,9 +14,9 @@
 //! A `Split`, which divides the range (the shard), is the one entry that waits: it is a batch of
 //! its own, and is applied only after the new range has been *seeded* with this one's data.
 //!
-//! [`Progress`] publishes the results to the rest of the replica. They include when data is next
-//! *due* to expire, in *range time*, the clock with which leaders stamp their entries. The leader
-//! removes due data with an `Expire` command. The *expiry index* lists such data by time.
+//! [`ApplyProgress`] publishes the results to the rest of the replica. They include when data is
+//! next *due* to expire, in *range time*, the clock with which leaders stamp their entries. The
+//! leader removes due data with an `Expire` command. The *expiry index* lists such data by time.
 
 use std::io;
 use std::sync::Arc;
@@ -43,7 +44,7 @@ use crate::health::Health;
 use crate::leadership::Leadership;
 use crate::raft::codec;
 use crate::raft::snapshot::SnapshotPayload;
-use crate::raft::tail::Tail;
+use crate::raft::tail::LogTail;
 use crate::raft::types::{
     Applied, LogId, Payload, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
 };
@@ -65,7 +66,7 @@ const LONG_QUEUE_PAUSE: Duration = Duration::from_millis(10);
 const FLUSH_POLL: Duration = Duration::from_millis(2);
 
 /// Time for which reads may still see expired data, milliseconds of the leader's clock.
-const SHOWN_LATE_MAX_MS: u64 = 100;
+const EXPIRED_VISIBLE_MAX_MS: u64 = 100;
 
 /// Range time after which a failed lookup in the expiry index is retried, milliseconds.
 const LOOKUP_RETRY_MS: u64 = 1_000;
@@ -76,19 +77,19 @@ const LOOKUP_RETRY_MS: u64 = 1_000;
 const BATCHES_AWAITED_MAX: usize = 64;
 
 /// The range time at which something is due next; one thread looks it up, while another lowers it.
-struct Due {
+struct NextExpiry {
     at_ms: AtomicU64,
     /// The earliest time noted since the last lookup began.
     fresh_ms: AtomicU64,
 }
 
-impl Default for Due {
+impl Default for NextExpiry {
     fn default() -> Self {
         Self { at_ms: AtomicU64::new(u64::MAX), fresh_ms: AtomicU64::new(u64::MAX) }
     }
 }
 
-impl Due {
+impl NextExpiry {
     fn at_ms(&self) -> u64 {
         self.at_ms.load(Ordering::Acquire)
     }
@@ -113,7 +114,7 @@ impl Due {
 }
 
 /// The results of apply that the rest of the replica needs.
-pub(crate) struct Progress {
+pub(crate) struct ApplyProgress {
     /// Index of the last applied entry.
     pub(crate) applied: watch::Sender<u64>,
     /// The range's epoch, which increases with each split.
@@ -122,10 +123,10 @@ pub(crate) struct Progress {
     /// the epoch.
     pub(crate) membership_index: AtomicU64,
     /// The next time at which anything is due.
-    due: Due,
+    due: NextExpiry,
     /// The next time at which a lease, a lock or a session (which deduplicates a client's retries)
     /// is due.
-    urgent_due: Due,
+    urgent_due: NextExpiry,
     /// Notified when something is due earlier than was known.
     pub(crate) due_earlier: Notify,
     /// Changed whenever the due times were looked up.
@@ -145,15 +146,16 @@ pub(crate) struct Progress {
     pub(crate) leadership: Arc<Leadership>,
 }
 
-impl Progress {
-    /// Creates the progress of a replica, with nothing applied or due yet; see [`Progress::reset`].
+impl ApplyProgress {
+    /// Creates the progress of a replica, with nothing applied or due yet; see
+    /// [`ApplyProgress::reset`].
     pub(crate) fn new(hub: Arc<Hub>, leadership: Arc<Leadership>) -> Self {
         Self {
             applied: watch::Sender::new(0),
             epoch: AtomicU64::new(0),
             membership_index: AtomicU64::new(u64::MAX),
-            due: Due::default(),
-            urgent_due: Due::default(),
+            due: NextExpiry::default(),
+            urgent_due: NextExpiry::default(),
             due_earlier: Notify::new(),
             looked_up: watch::Sender::new(()),
             clock_wanted: Notify::new(),
@@ -215,24 +217,24 @@ impl Progress {
         self.due.at_ms()
     }
 
-    /// Waits until no data is shown that expired longer than [`SHOWN_LATE_MAX_MS`] before now by
-    /// this leader's clock. An `Expire` follows at once if something is due, so there is nothing to
-    /// wait for, unless the process was paused or commits take long.
+    /// Waits until no data is shown that expired longer than [`EXPIRED_VISIBLE_MAX_MS`] before now
+    /// by this leader's clock. An `Expire` follows at once if something is due, so there is nothing
+    /// to wait for, unless the process was paused or commits take long.
     ///
     /// Ends after [`BATCHES_AWAITED_MAX`], whatever is shown then, but not while nothing can be
     /// committed. Cost: one comparison if nothing is ever due, a read of the clock otherwise.
-    pub(crate) async fn nothing_shown_late(&self) {
+    pub(crate) async fn await_overdue_expiry(&self) {
         if self.due_ms() == u64::MAX {
             return;
         }
-        let upto_ms = self.shown_upto_ms();
-        if !self.shows_ended_before(upto_ms) {
+        let upto_ms = self.expiry_cutoff_ms();
+        if !self.has_visible_expired(upto_ms) {
             return;
         }
         let mut applied = self.applied.subscribe();
         let mut looked_up = self.looked_up.subscribe();
         let mut batches = 0;
-        while batches < BATCHES_AWAITED_MAX && self.shows_ended_before(upto_ms) {
+        while batches < BATCHES_AWAITED_MAX && self.has_visible_expired(upto_ms) {
             self.clock_wanted.notify_one();
             // Both senders live as long as `self`.
             tokio::select! {
@@ -243,14 +245,14 @@ impl Progress {
     }
 
     /// Returns the range time before which data must have expired for this leader not to show it.
-    pub(crate) fn shown_upto_ms(&self) -> u64 {
-        self.leadership.leader_time_ms().saturating_sub(SHOWN_LATE_MAX_MS)
+    pub(crate) fn expiry_cutoff_ms(&self) -> u64 {
+        self.leadership.leader_time_ms().saturating_sub(EXPIRED_VISIBLE_MAX_MS)
     }
 
     /// Whether data that expired before `upto_ms` is shown. Data with an expiry time of its
     /// own is hidden once the applied clock has reached that time; the keys of a lease are
     /// removed only with its revocation.
-    fn shows_ended_before(&self, upto_ms: u64) -> bool {
+    fn has_visible_expired(&self, upto_ms: u64) -> bool {
         self.due_ms() < upto_ms
             && (self.leadership.applied_ms() < upto_ms || self.urgent_due.at_ms() < upto_ms)
     }
@@ -316,11 +318,11 @@ pub(crate) struct Machine {
     pub(crate) journal: Arc<Journal>,
     pub(crate) pool: Pool,
     pub(crate) apply_pools: ApplyPools,
-    pub(crate) progress: Arc<Progress>,
+    pub(crate) progress: Arc<ApplyProgress>,
     pub(crate) engine_work: Arc<dyn Fn() + Send + Sync>,
     pub(crate) health: Arc<Health>,
     pub(crate) seeder: Seeder,
-    pub(crate) tail: Arc<Tail>,
+    pub(crate) tail: Arc<LogTail>,
 }
 
 impl Machine {
@@ -374,10 +376,11 @@ impl Machine {
         let pools = &self.apply_pools;
         let long = if prepared.is_bulk() { &pools.bulk } else { &pools.long };
         loop {
-            let gate = self.journal.logical_end();
+            let journal_position = self.journal.logical_end();
             let state = self.state.clone();
             let is_long = prepared.is_long();
-            let apply = move || state.with(|state| state.apply_prepared(*prepared, gate));
+            let apply =
+                move || state.with(|state| state.apply_prepared(*prepared, journal_position));
             let applied = match is_long {
                 // Other ranges need this reactor, so it waits for no file descriptor. It hardly
                 // ever opens a file: what the batch needs was read ahead.
@@ -655,9 +658,9 @@ impl RaftStateMachine<TypeConfig> for Machine {
         assert!(meta.last_log_id > before, "a snapshot takes back nothing that is applied");
         self.state.with(|state| state.withdraw())?;
         // Taken after openraft has truncated the log, so that the engine never gets ahead of it.
-        let gate = self.journal.logical_end();
+        let journal_position = self.journal.logical_end();
         // A snapshot that cannot be installed arrived damaged; our own state is untouched.
-        if let Err(error) = staged.install(&self.engine, &self.journal, gate).await? {
+        if let Err(error) = staged.install(&self.engine, &self.journal, journal_position).await? {
             if error.is_fatal() {
                 self.health.untrustworthy_disk(&format!("snapshot: {error}"));
             }
@@ -740,8 +743,8 @@ mod tests {
     async fn what_expires_next_is_looked_up_again_soon_if_it_could_not_be_read() {
         let disk = Arc::new(SimDisk::new());
         let stores = Stores { disk: disk.clone(), root: "/node".into(), built: AtomicU64::new(0) };
-        let (_guard, _log, suited) = stores.open();
-        let mut machine = suited.machine;
+        let (_guard, _log, suite_machine) = stores.open();
+        let mut machine = suite_machine.machine;
         let (range, keyspace) = (RangeId(1), KeyspaceId(1));
         let whole = Configure::new(range, keyspace, Span::ALL, RangeEpoch(1), History::Manual);
         apply(&mut machine, entry(1, [whole.into()])).await;

@@ -27,6 +27,7 @@
 //!   uses one.
 
 pub(crate) mod acks;
+pub(crate) mod catch_ups;
 pub(crate) mod codec;
 pub(crate) mod convert;
 pub(crate) mod disk_wait;
@@ -38,7 +39,6 @@ pub(crate) mod machine;
 pub(crate) mod network;
 pub(crate) mod queue;
 pub(crate) mod reopened;
-pub(crate) mod restored;
 pub(crate) mod runtime;
 pub(crate) mod session;
 pub(crate) mod snapshot;
@@ -53,4 +53,4 @@ pub(crate) mod values;
 mod votes;
 
 /// openraft's handle of one range.
-pub(crate) type Group = openraft::Raft<types::TypeConfig, machine::Machine>;
+pub(crate) type RaftHandle = openraft::Raft<types::TypeConfig, machine::Machine>;

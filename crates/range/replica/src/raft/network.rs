@@ -32,23 +32,23 @@ use openraft::raft::{SnapshotResponse, TransferLeaderResponse};
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory};
 use tokio::sync::Notify;
 
-use crate::fork::Forks;
+use crate::fork::ForkDetector;
 use crate::health::Health;
 use crate::leadership::Leadership;
 use crate::options::Timings;
 use crate::pace::PaceTracker;
 use crate::peers::{PeerAddress, PeerError, Peers, SnapshotPermit};
 use crate::raft::acks::QuorumAcks;
+use crate::raft::catch_ups::{NO_PROGRESS_MAX, SnapshotCatchUps};
 use crate::raft::convert;
 use crate::raft::disk_wait::DiskWait;
-use crate::raft::restored::{Restored, STANDSTILL_MAX};
 use crate::raft::session::{RetentionCheck, SessionStream};
-use crate::raft::snapshot::{self, Outgoing, SnapshotPayload};
-use crate::raft::tail::Tail;
-use crate::raft::transfers::{self, Transfers};
+use crate::raft::snapshot::{self, OutgoingSnapshot, SnapshotPayload};
+use crate::raft::tail::LogTail;
+use crate::raft::transfers::{self, SnapshotTransfers};
 use crate::raft::types::{
-    AppendEntries, AppendResult, RaftNode, RpcError, Snapshot, Transfer, TypeConfig, Vote,
-    VoteRequest, VoteResponse,
+    AppendEntries, AppendResult, RaftNode, RpcError, Snapshot, TransferLeaderRequest, TypeConfig,
+    Vote, VoteRequest, VoteResponse,
 };
 use crate::split::holds::SplitHolds;
 use crate::traffic::Traffic;
@@ -89,25 +89,25 @@ pub(crate) struct NetworkShared {
     /// a round's heartbeat from a periodic one.
     pub(crate) rounds: AtomicUsize,
     /// Notified when a read is about to have openraft send a heartbeat to every member.
-    pub(crate) probed: Notify,
+    pub(crate) heartbeat_wanted: Notify,
     /// Log indexes at which snapshots in progress end: no entry after them may be purged.
-    pub(crate) holds: Holds,
+    pub(crate) holds: PurgeHolds,
     /// Delays snapshots and membership changes while the range is being split in two.
     pub(crate) split_holds: SplitHolds,
     /// Followers for which the log is kept until they have caught up after a snapshot.
-    pub(crate) restored: Restored,
+    pub(crate) catch_ups: SnapshotCatchUps,
     /// Finds the followers that are slow but keep up.
     pub(crate) pace: PaceTracker,
     /// The progress of the snapshots that are being sent.
-    pub(crate) transfers: Transfers,
+    pub(crate) transfers: SnapshotTransfers,
     /// Counts the traffic with each peer, for the metrics.
     pub(crate) traffic: Arc<Traffic>,
     /// Tracks whether the replica has failed, and so must not serve peers.
     pub(crate) health: Arc<Health>,
     /// Detects a peer that has committed different entries.
-    pub(crate) forks: Forks,
+    pub(crate) forks: ForkDetector,
     /// The end of the log, and the index up to which it is committed.
-    pub(crate) tail: Arc<Tail>,
+    pub(crate) tail: Arc<LogTail>,
     pub(crate) time: LeaderClock,
     /// The replica's role, term and known leader.
     pub(crate) leadership: Arc<Leadership>,
@@ -131,7 +131,7 @@ impl NetworkShared {
             !is_costly
                 || matched >= shared.purgeable()
                 || matched + 1 >= journal.retained_from(group)
-                || shared.restored.contains(follower)
+                || shared.catch_ups.contains(follower)
         })
     }
 
@@ -178,9 +178,9 @@ impl Drop for ActiveRound<'_> {
 
 /// Log indexes held back from purging, each with the number of its holders.
 #[derive(Debug, Default)]
-pub(crate) struct Holds(Mutex<BTreeMap<u64, usize>>);
+pub(crate) struct PurgeHolds(Mutex<BTreeMap<u64, usize>>);
 
-impl Holds {
+impl PurgeHolds {
     /// The lowest index held.
     pub(crate) fn lowest(&self) -> Option<u64> {
         self.0.lock().keys().next().copied()
@@ -202,16 +202,16 @@ impl Holds {
 }
 
 /// One hold, released when dropped.
-struct Hold(Arc<NetworkShared>, u64);
+struct PurgeHold(Arc<NetworkShared>, u64);
 
-impl Hold {
+impl PurgeHold {
     fn new(shared: &Arc<NetworkShared>, index: u64) -> Self {
         shared.holds.add(index);
         Self(shared.clone(), index)
     }
 }
 
-impl Drop for Hold {
+impl Drop for PurgeHold {
     fn drop(&mut self) {
         self.0.holds.remove(self.1);
     }
@@ -226,9 +226,9 @@ enum Purpose {
 
 /// Makes the network objects of one replica.
 #[derive(Clone)]
-pub(crate) struct Factory(pub(crate) Arc<NetworkShared>);
+pub(crate) struct NetworkFactory(pub(crate) Arc<NetworkShared>);
 
-impl Factory {
+impl NetworkFactory {
     fn client(&self, target: ReplicaId, host: RaftNode, purpose: Purpose) -> Network {
         let address = self.0.address(target, host.0);
         let shared = self.0.clone();
@@ -238,7 +238,7 @@ impl Factory {
     }
 }
 
-impl RaftNetworkFactory<TypeConfig> for Factory {
+impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     type Network = Network;
 
     async fn new_client(&mut self, target: ReplicaId, host: &RaftNode) -> Network {
@@ -370,7 +370,7 @@ impl Network {
         let shared = &self.shared;
         let began = self.shared.acks.now();
         // Subscribes before it checks for rounds, so that it misses none.
-        let probed = shared.probed.notified();
+        let heartbeat_wanted = shared.heartbeat_wanted.notified();
         let urgent = shared.rounds.load(Ordering::Acquire) > 0;
         // openraft sends a member one heartbeat at a time, and waits for the response without a
         // limit.
@@ -381,10 +381,10 @@ impl Network {
         let result = tokio::select! {
             biased;
             result = &mut response => result,
-            () = probed, if !urgent => {
+            () = heartbeat_wanted, if !urgent => {
                 let waited = shared.acks.now().saturating_sub(began);
                 // Over a long distance the lease may need this response: the next one comes later.
-                if shared.acks.can_spare_one(self.round_trip.max(waited)) {
+                if shared.acks.can_abandon_heartbeat(self.round_trip.max(waited)) {
                     return None;
                 }
                 response.await
@@ -438,7 +438,7 @@ impl NetVote<TypeConfig> for Network {
 impl NetTransferLeader<TypeConfig> for Network {
     async fn transfer_leader(
         &mut self,
-        request: Transfer,
+        request: TransferLeaderRequest,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
         let ttl = option.hard_ttl();
@@ -490,7 +490,7 @@ impl NetSnapshot<TypeConfig> for Network {
             // other error it would pause, and the permit would be wasted meanwhile.
             return Err(self.failed(&PeerError::Timeout, action, ttl).into());
         };
-        let hold = snapshot.meta.last_log_id.map(|last| Hold::new(&self.shared, last.index));
+        let hold = snapshot.meta.last_log_id.map(|last| PurgeHold::new(&self.shared, last.index));
         let shared = &self.shared;
         let node = self.shared.node;
         let outgoing = snapshot::outgoing(&self.address, node, &vote, snapshot, &shared.health)
@@ -506,7 +506,7 @@ impl NetSnapshot<TypeConfig> for Network {
                 let vote = convert::vote_from_wire(sent.vote.as_ref())
                     .map_err(|e| StreamingError::from(NetworkError::new(&e)))?;
                 // Added before the hold is released, so that nothing is purged in between.
-                shared.restored.add(self.address.to);
+                shared.catch_ups.add(self.address.to);
                 drop(hold);
                 Ok(SnapshotResponse::new(vote))
             }
@@ -515,12 +515,12 @@ impl NetSnapshot<TypeConfig> for Network {
 }
 
 /// Sends a snapshot, and resumes it after interruptions until it has made no progress for
-/// [`STANDSTILL_MAX`]. openraft would retry with a newer snapshot, in which compactions may have
+/// [`NO_PROGRESS_MAX`]. openraft would retry with a newer snapshot, in which compactions may have
 /// replaced the files that have arrived.
 async fn deliver(
     shared: &NetworkShared,
     to: &PeerAddress,
-    outgoing: &Outgoing,
+    outgoing: &OutgoingSnapshot,
     permit: SnapshotPermit,
 ) -> Result<peer::SnapshotResult, PeerError> {
     let mut permit = Some(permit);
@@ -537,7 +537,7 @@ async fn deliver(
         };
         if transfer.reached_bytes() > furthest_bytes {
             furthest_bytes = transfer.reached_bytes();
-            stall_deadline = Deadline::after(STANDSTILL_MAX);
+            stall_deadline = Deadline::after(NO_PROGRESS_MAX);
         }
         drop(transfer);
         if matches!(error, PeerError::Refused(_)) {
@@ -582,7 +582,7 @@ mod tests {
 
     #[test]
     fn a_hold_lasts_until_its_last_holder_lets_go() {
-        let holds = Holds::default();
+        let holds = PurgeHolds::default();
         holds.add(7);
         holds.add(7);
         holds.add(9);

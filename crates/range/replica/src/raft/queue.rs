@@ -18,9 +18,9 @@ use openraft::async_runtime::{
 const KEPT_MAX: usize = 64;
 
 /// The kind of queue that openraft uses.
-pub struct Queues;
+pub struct MpscChannels;
 
-impl Mpsc for Queues {
+impl Mpsc for MpscChannels {
     type Sender<T: OptionalSend> = Sender<T>;
     type Receiver<T: OptionalSend> = Receiver<T>;
     type WeakSender<T: OptionalSend> = WeakSender<T>;
@@ -146,7 +146,7 @@ impl<T> Drop for Sender<T> {
     }
 }
 
-impl<T: OptionalSend> MpscSender<Queues, T> for Sender<T> {
+impl<T: OptionalSend> MpscSender<MpscChannels, T> for Sender<T> {
     fn send(&self, message: T) -> impl Future<Output = Result<(), SendError<T>>> + OptionalSend {
         let queue = &self.0;
         let mut message = Some(message);
@@ -167,7 +167,7 @@ impl<T> Clone for WeakSender<T> {
     }
 }
 
-impl<T: OptionalSend> MpscWeakSender<Queues, T> for WeakSender<T> {
+impl<T: OptionalSend> MpscWeakSender<MpscChannels, T> for WeakSender<T> {
     fn upgrade(&self) -> Option<Sender<T>> {
         let mut state = self.0.state.lock();
         if state.senders == 0 {
@@ -242,7 +242,7 @@ mod tests {
 
     #[test]
     fn messages_end_with_their_receiver_and_their_room_with_them() {
-        let (sender, mut receiver) = Queues::channel(1_000);
+        let (sender, mut receiver) = MpscChannels::channel(1_000);
         let message = Arc::new(());
         (0..100).for_each(|_| send(&sender, message.clone()));
         (0..100).for_each(|_| assert!(receiver.try_recv().is_ok()));

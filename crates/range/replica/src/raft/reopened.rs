@@ -21,7 +21,7 @@ use crate::error::{Error, Result};
 /// # Errors
 /// [`Error::Engine`], [`Error::Stopped`]: the files can no longer be used.
 pub(crate) fn reopen(disk: &Arc<dyn Disk>, dir: &Path, manifest: &Bytes) -> Result<Staging> {
-    let kept = Arc::new(KeepingDisk(disk.clone()));
+    let kept = Arc::new(PreservingDisk(disk.clone()));
     let staging = Staging::create(kept, dir, manifest.clone()).map_err(Error::Engine)?;
     let is_named = |path: &PathBuf| staging.files().any(|file| path.ends_with(&file.name));
     let others = disk.list(dir).and_then(|mut paths| {
@@ -36,9 +36,9 @@ pub(crate) fn reopen(disk: &Arc<dyn Disk>, dir: &Path, manifest: &Bytes) -> Resu
 
 /// A disk whose files survive when their directory is emptied and when they are created again.
 #[derive(Debug)]
-struct KeepingDisk(Arc<dyn Disk>);
+struct PreservingDisk(Arc<dyn Disk>);
 
-impl Disk for KeepingDisk {
+impl Disk for PreservingDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         match mode {
             OpenMode::CreateNew => self.0.open(path, OpenMode::CreateOrOpen),

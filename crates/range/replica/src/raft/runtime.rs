@@ -22,8 +22,8 @@ use holdfast_runtime::BoxFuture;
 use openraft::AsyncRuntime;
 use openraft_rt_tokio::{TokioMutex, TokioOneshot, TokioRuntime};
 
-use crate::raft::queue::Queues;
-use crate::raft::values::Values;
+use crate::raft::queue::MpscChannels;
+use crate::raft::values::WatchChannels;
 
 /// Longest sleep that is skipped. openraft sleeps for a microsecond between two completed writes to
 /// the log, and tokio would round that up to a millisecond of commit latency.
@@ -159,8 +159,8 @@ impl AsyncRuntime for Runtime {
     type TimeoutError = tokio::time::error::Elapsed;
     type Timeout<R, T: Future<Output = R> + Send> = tokio::time::Timeout<T>;
     type ThreadLocalRng = Random;
-    type Mpsc = Queues;
-    type Watch = Values;
+    type Mpsc = MpscChannels;
+    type Watch = WatchChannels;
     type Oneshot = TokioOneshot;
     type Mutex<T: Send + 'static> = TokioMutex<T>;
 

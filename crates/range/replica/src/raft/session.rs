@@ -22,7 +22,7 @@ use tokio_util::sync::PollSender;
 use crate::peers::{PeerAddress, PeerError, Session};
 use crate::raft::convert;
 use crate::raft::network::{LeaderClock, rpc_error};
-use crate::raft::tail::{Subscription, Tail};
+use crate::raft::tail::{LogTail, Subscription};
 use crate::raft::types::{AppendEntries, AppendResult, RpcError};
 use crate::traffic::Traffic;
 
@@ -92,7 +92,12 @@ impl<S: Stream<Item = AppendEntries> + Unpin> SessionStream<S> {
         input: S,
         session: Session,
         idle_max: Duration,
-        (tail, time, may_retain, traffic): (Arc<Tail>, LeaderClock, RetentionCheck, Arc<Traffic>),
+        (tail, time, may_retain, traffic): (
+            Arc<LogTail>,
+            LeaderClock,
+            RetentionCheck,
+            Arc<Traffic>,
+        ),
     ) -> Self {
         let matched = first.prev_log_id.map_or(0, |id| id.index);
         Self {
@@ -128,9 +133,9 @@ impl<S: Stream<Item = AppendEntries> + Unpin> SessionStream<S> {
         if self.first.is_some() || self.subscription.has_entries(self.sent, context.waker()) {
             return true;
         }
-        // `settled` is the commit index if the whole log is committed. It is sent at once unless
-        // the follower has reported that nothing there waits for commits (`can_wait`).
-        let committed = self.subscription.settled();
+        // The commit of the whole log is sent at once, unless the follower has reported that
+        // nothing there waits for commits (`can_wait`).
+        let committed = self.subscription.commit_of_whole_log();
         if committed.is_some_and(|committed| !self.subscription.can_wait() || committed <= self.due)
         {
             return true;
@@ -313,7 +318,7 @@ mod tests {
     /// A session between openraft, played by `input`, and a follower, played by
     /// `requests` and `responses`.
     struct Rig {
-        tail: Arc<Tail>,
+        tail: Arc<LogTail>,
         input: mpsc::Sender<AppendEntries>,
         requests: mpsc::Receiver<Box<peer::AppendRequest>>,
         responses: mpsc::Sender<Result<peer::AppendResponse, PeerError>>,
@@ -348,7 +353,7 @@ mod tests {
         let stream = stream::unfold(requests_in, async |mut requests: mpsc::Receiver<_>| {
             requests.recv().await.map(|request| (request, requests))
         });
-        let (tail, session) = (Tail::new(0), Session { requests: sender, responses: received });
+        let (tail, session) = (LogTail::new(0), Session { requests: sender, responses: received });
         let (first, hour) = (request(0, 0), Duration::from_secs(3_600));
         let (stream, ending) = (stream.boxed(), tail.clone());
         let time: LeaderClock = Arc::new(|| 0);
@@ -451,7 +456,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_session_that_holds_back_is_woken_by_entries_and_by_the_last_commit() {
-        for event in [|tail: &Tail| tail.ends_at(3), |tail: &Tail| tail.committed(2)] {
+        for event in [|tail: &LogTail| tail.ends_at(3), |tail: &LogTail| tail.committed(2)] {
             let mut rig = rig();
             rig.tail.ends_at(2);
             rig.input.try_send(request(0, 2)).unwrap();

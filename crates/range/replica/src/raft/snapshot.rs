@@ -34,10 +34,10 @@ use crate::raft::staging::StagingDir;
 use crate::raft::types::{Snapshot, SnapshotMeta, Vote};
 use crate::raft::{codec, convert};
 
-/// Interval at which an installation checks whether the journal (the node's write-ahead log) is
-/// durable up to the *gate*: its end after the log was truncated for the snapshot. The wait keeps
-/// the engine from getting ahead of the durable log.
-const GATE_POLL: Duration = Duration::from_millis(2);
+/// Interval at which an installation checks whether the journal (the node's write-ahead log) has
+/// synced the truncation of the log for the snapshot. The wait keeps the engine from getting ahead
+/// of the durable log.
+const JOURNAL_SYNC_POLL: Duration = Duration::from_millis(2);
 /// Pause before the next attempt to switch to a snapshot after the disk was full.
 const SWITCH_RETRY: Duration = Duration::from_millis(50);
 
@@ -75,22 +75,23 @@ impl Staged {
         self.dir
     }
 
-    /// Puts the files in place of the engine's own, once the journal is durable up to `gate`.
+    /// Puts the files in place of the engine's own, once the journal is durable up to
+    /// `journal_position`.
     pub(crate) async fn install(
         self,
         engine: &Arc<Engine>,
         journal: &Journal,
-        gate: u64,
+        journal_position: u64,
     ) -> io::Result<holdfast_lsm::Result<()>> {
-        while journal.durable() < gate {
-            sleep(GATE_POLL).await;
+        while journal.durable() < journal_position {
+            sleep(JOURNAL_SYNC_POLL).await;
         }
         let Self { files, dir } = self;
         let files = Arc::new(files);
         loop {
             let engine = engine.clone();
             let files = files.clone();
-            match dir.pool().run(move || engine.switch_to(&files, gate)).await {
+            match dir.pool().run(move || engine.switch_to(&files, journal_position)).await {
                 // Nothing has changed, so it can be tried again. An error would stop the replica.
                 Ok(Err(error)) if error.is_no_space() => sleep(SWITCH_RETRY).await,
                 switched => return Ok(switched.map_err(io::Error::other)?.map(drop)),
@@ -100,13 +101,13 @@ impl Staged {
 }
 
 /// A snapshot that is ready to be sent. Its files stay pinned from one attempt to the next.
-pub(crate) struct Outgoing {
+pub(crate) struct OutgoingSnapshot {
     pub(crate) header: peer::SnapshotHeader,
     pin: Arc<holdfast_lsm::Snapshot>,
     health: Arc<Health>,
 }
 
-impl Outgoing {
+impl OutgoingSnapshot {
     /// Returns the chunks for one attempt.
     pub(crate) fn source(&self) -> Box<dyn SnapshotSource> {
         let pin = self.pin.clone();
@@ -123,7 +124,7 @@ pub(crate) fn outgoing(
     vote: &Vote,
     snapshot: Snapshot,
     health: &Arc<Health>,
-) -> Result<Outgoing> {
+) -> Result<OutgoingSnapshot> {
     let SnapshotPayload::Pinned(pin) = snapshot.snapshot else {
         return Err(Error::Corrupt { what: "snapshot: it was not created by this storage engine" });
     };
@@ -144,7 +145,7 @@ pub(crate) fn outgoing(
         // The sender adds the recent leaders of its log, by which diverged logs are detected.
         runs: Vec::new(),
     };
-    Ok(Outgoing { header, pin: pin.into(), health: health.clone() })
+    Ok(OutgoingSnapshot { header, pin: pin.into(), health: health.clone() })
 }
 
 /// Chunks of pinned files, one file after another.
@@ -218,14 +219,14 @@ impl SnapshotSource for PinnedSource {
 
 /// The checked content of a snapshot's header.
 #[derive(Clone, Debug)]
-pub(crate) struct Incoming {
+pub(crate) struct IncomingSnapshot {
     pub(crate) vote: Vote,
     pub(crate) meta: SnapshotMeta,
     pub(crate) manifest: Bytes,
     pub(crate) total_bytes: u64,
 }
 
-impl Incoming {
+impl IncomingSnapshot {
     pub(crate) fn from_header(header: &peer::SnapshotHeader) -> Result<Self> {
         let vote = convert::vote_from_wire(header.vote.as_ref())?;
         let last = header.last_log_id.as_ref().map(convert::log_id_from_wire);

@@ -55,7 +55,7 @@ const STEP_BYTES: u64 = 2 << 20;
 pub(crate) struct StagingDir {
     pub(crate) path: PathBuf,
     pub(crate) disk: Arc<dyn Disk>,
-    discarded: Arc<Discarded>,
+    discarded: Arc<DiscardedDirs>,
 }
 
 impl StagingDir {
@@ -76,13 +76,13 @@ impl Drop for StagingDir {
 /// The directories to be removed. One stays here until that succeeds: the disk may be full or hang,
 /// and the files of a snapshot can be large.
 #[derive(Debug)]
-struct Discarded {
+struct DiscardedDirs {
     disk: Arc<dyn Disk>,
     pool: Pool,
     dirs: Mutex<Vec<PathBuf>>,
 }
 
-impl Discarded {
+impl DiscardedDirs {
     /// Begins to remove all directories that are left.
     fn remove(self: &Arc<Self>) {
         if self.dirs.lock().is_empty() {
@@ -104,7 +104,7 @@ fn remove_if_there(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 }
 
 /// A snapshot that has arrived in part.
-struct Partial {
+struct PartialSnapshot {
     /// The storage engine's writer of the received files.
     staging: Staging,
     dir: StagingDir,
@@ -113,7 +113,7 @@ struct Partial {
     files: BTreeMap<String, u64>,
 }
 
-impl Partial {
+impl PartialSnapshot {
     fn create(dir: StagingDir, manifest: &Bytes) -> Result<Self> {
         let staging = Staging::create(dir.disk.clone(), &dir.path, manifest.clone());
         let staging = staging.map_err(Error::Engine)?;
@@ -160,43 +160,43 @@ impl Partial {
 pub(crate) struct StagingArea {
     disk: Arc<dyn Disk>,
     pool: Pool,
-    discarded: Arc<Discarded>,
+    discarded: Arc<DiscardedDirs>,
     clock: Arc<dyn Clock>,
     engine_dir: PathBuf,
     /// A lock, since a transfer that takes over must find the files that the one before
     /// has written. Held while the disk is written, on threads that may wait for it,
     /// and never across an await.
     state: Mutex<State>,
-    /// Number of [`Checking`]s: while a snapshot is being checked or waits to be installed, offers
-    /// are refused.
+    /// Number of [`VerificationGuard`]s: while a snapshot is being checked or waits to be
+    /// installed, offers are refused.
     checking: AtomicUsize,
 }
 
 /// Refuses offers until it is dropped.
-struct Checking(Arc<StagingArea>);
+struct VerificationGuard(Arc<StagingArea>);
 
-impl Checking {
+impl VerificationGuard {
     fn begin(area: &Arc<StagingArea>) -> Self {
         area.checking.fetch_add(1, Ordering::AcqRel);
         Self(area.clone())
     }
 }
 
-impl Drop for Checking {
+impl Drop for VerificationGuard {
     fn drop(&mut self) {
         self.0.checking.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
 /// Files that are complete, checked and synced. They are put back unless they are taken.
-pub(crate) struct Checked {
-    checking: Option<Checking>,
+pub(crate) struct VerifiedSnapshot {
+    checking: Option<VerificationGuard>,
     generation: u64,
     staged: Option<(Staged, Bytes)>,
     bytes: u64,
 }
 
-impl Checked {
+impl VerifiedSnapshot {
     /// Returns the files, to be installed, and their size in bytes.
     pub(crate) fn take(mut self) -> Result<(Staged, u64)> {
         let (staged, _) =
@@ -205,7 +205,7 @@ impl Checked {
     }
 }
 
-impl Drop for Checked {
+impl Drop for VerifiedSnapshot {
     fn drop(&mut self) {
         let (Some(checking), Some((staged, manifest))) = (self.checking.take(), self.staged.take())
         else {
@@ -222,11 +222,11 @@ impl Drop for Checked {
 struct State {
     /// The number of the transfer that may write.
     generation: u64,
-    partial: Option<Partial>,
+    partial: Option<PartialSnapshot>,
     /// Time of the last activity, monotonic.
     touched: Duration,
     /// Alive while the latest transfer is in progress.
-    presence: Weak<()>,
+    transfer_alive: Weak<()>,
 }
 
 impl fmt::Debug for StagingArea {
@@ -245,7 +245,7 @@ impl StagingArea {
         let state = Mutex::default();
         let checking = AtomicUsize::new(0);
         let dirs = Mutex::default();
-        let discarded = Arc::new(Discarded { disk: disk.clone(), pool: pool.clone(), dirs });
+        let discarded = Arc::new(DiscardedDirs { disk: disk.clone(), pool: pool.clone(), dirs });
         Arc::new(Self { disk, pool, discarded, clock, engine_dir, state, checking })
     }
 
@@ -303,7 +303,7 @@ impl StagingArea {
                 self.check_space(&path, total_bytes)?;
                 let disk = self.disk.clone();
                 let discarded = self.discarded.clone();
-                Partial::create(StagingDir { path, disk, discarded }, manifest)?
+                PartialSnapshot::create(StagingDir { path, disk, discarded }, manifest)?
             }
         };
         if partial.total_bytes() != total_bytes {
@@ -316,13 +316,13 @@ impl StagingArea {
 
     /// Returns a guard that the receiver of transfer `generation` must keep until the transfer
     /// ends.
-    pub(crate) fn attend(&self, generation: u64) -> Arc<()> {
-        let presence = Arc::new(());
+    pub(crate) fn transfer_guard(&self, generation: u64) -> Arc<()> {
+        let transfer_alive = Arc::new(());
         let mut state = self.state.lock();
         if state.generation == generation {
-            state.presence = Arc::downgrade(&presence);
+            state.transfer_alive = Arc::downgrade(&transfer_alive);
         }
-        presence
+        transfer_alive
     }
 
     /// Refuses a snapshot that is larger than the free space. Its files are reserved one by one
@@ -359,7 +359,10 @@ impl StagingArea {
 
     /// Does the same as [`StagingArea::finish`] in small steps, with pauses: the journal of all
     /// ranges is on the same disk. If the future is dropped, the files stay for the next transfer.
-    pub(crate) async fn finish_in_steps(self: &Arc<Self>, generation: u64) -> Result<Checked> {
+    pub(crate) async fn finish_in_steps(
+        self: &Arc<Self>,
+        generation: u64,
+    ) -> Result<VerifiedSnapshot> {
         let _checking = self.on_pool(move |area| area.begin_check(generation)).await?;
         loop {
             let step = self.on_pool(move |area| area.verify_some(generation));
@@ -379,10 +382,10 @@ impl StagingArea {
         done.map_err(|e| Error::Stopped(e.to_string()))?
     }
 
-    fn begin_check(self: &Arc<Self>, generation: u64) -> Result<Checking> {
+    fn begin_check(self: &Arc<Self>, generation: u64) -> Result<VerificationGuard> {
         let state = self.state.lock();
         if state.generation == generation {
-            Ok(Checking::begin(self))
+            Ok(VerificationGuard::begin(self))
         } else {
             Err(Error::Stopped("a newer snapshot transfer has replaced this one".into()))
         }
@@ -408,7 +411,7 @@ impl StagingArea {
 
     /// Syncs the staged files and checks all of them: damage is found before it matters, and only
     /// damaged files are sent again. Waits for the disk.
-    pub(crate) fn finish(self: &Arc<Self>, generation: u64) -> Result<Checked> {
+    pub(crate) fn finish(self: &Arc<Self>, generation: u64) -> Result<VerifiedSnapshot> {
         let (taken, checking) = {
             let mut state = self.state.lock();
             if state.generation != generation {
@@ -416,7 +419,7 @@ impl StagingArea {
                     "a newer snapshot transfer has replaced this one".into(),
                 ));
             }
-            (state.partial.take(), Checking::begin(self))
+            (state.partial.take(), VerificationGuard::begin(self))
         };
         let partial = taken.ok_or(Error::Malformed("the snapshot transfer was never started"))?;
         let bytes = partial.arrived_bytes();
@@ -424,11 +427,11 @@ impl StagingArea {
             self.put_back(generation, partial);
             return Err(Error::Malformed("the snapshot is incomplete"));
         }
-        let Partial { staging, dir, manifest, mut files } = partial;
+        let PartialSnapshot { staging, dir, manifest, mut files } = partial;
         match with_patience(|| staging.complete()).map_err(Error::Engine)? {
             Completed::Verified(verified) => {
                 let staged = Some((Staged::new(verified, dir), manifest));
-                Ok(Checked { checking: Some(checking), generation, staged, bytes })
+                Ok(VerifiedSnapshot { checking: Some(checking), generation, staged, bytes })
             }
             Completed::Damaged(staging, damaged) => {
                 tracing::warn!(
@@ -437,7 +440,7 @@ impl StagingArea {
                     "received corrupt snapshot files; they will be sent again"
                 );
                 files.retain(|name, _| !damaged.contains(name));
-                self.put_back(generation, Partial { staging, dir, manifest, files });
+                self.put_back(generation, PartialSnapshot { staging, dir, manifest, files });
                 Err(Error::Malformed("the snapshot's files do not match its manifest"))
             }
         }
@@ -451,7 +454,7 @@ impl StagingArea {
             Ok(staging) => {
                 let whole = |file: &SnapshotFile| (file.name.clone(), file.bytes);
                 let files = staging.files().map(whole).collect();
-                self.put_back(generation, Partial { staging, dir, manifest, files });
+                self.put_back(generation, PartialSnapshot { staging, dir, manifest, files });
             }
             Err(error) => tracing::warn!(
                 path = %dir.path.display(),
@@ -461,7 +464,7 @@ impl StagingArea {
         }
     }
 
-    fn put_back(&self, generation: u64, partial: Partial) {
+    fn put_back(&self, generation: u64, partial: PartialSnapshot) {
         let mut state = self.state.lock();
         if state.generation == generation {
             assert!(state.partial.is_none(), "only one transfer writes at a time");
@@ -480,7 +483,7 @@ impl StagingArea {
         let Some(partial) = &state.partial else { return };
         // A leader that does not know how far the replica is waits for a response to its snapshot.
         // If the parts were dropped while it pauses, it would send all of them again.
-        let has_ended = state.presence.strong_count() == 0;
+        let has_ended = state.transfer_alive.strong_count() == 0;
         let idle_max = if has_ended && partial.staging.point().index <= applied {
             OBSOLETE_MAX
         } else {
@@ -525,8 +528,8 @@ mod tests {
     async fn snapshot_with_health(disk: &Arc<dyn Disk>) -> (Sent, Arc<Health>) {
         let (disk, root) = (disk.clone(), PathBuf::from("/sender"));
         let stores = Stores { disk, root, built: AtomicU64::new(0) };
-        let (_guard, _log, suited) = stores.open();
-        let mut machine = suited.machine;
+        let (_guard, _log, suite_machine) = stores.open();
+        let mut machine = suite_machine.machine;
         let (range, keyspace) = (RangeId(1), KeyspaceId(1));
         let whole = Configure::new(range, keyspace, Span::ALL, RangeEpoch(1), History::Manual);
         apply(&mut machine, entry(1, [whole.into()])).await;
@@ -680,12 +683,12 @@ mod tests {
         let (pool, dir) = (Pool::inline(), node.join("engine"));
         let area = StagingArea::new(disk.clone(), pool, clock.clone(), dir);
         let generation = area.begin(&header.manifest, header.total_bytes, 7).unwrap();
-        let presence = area.attend(generation);
+        let transfer_alive = area.transfer_guard(generation);
         let point = area.state.lock().partial.as_ref().unwrap().staging.point().index;
         clock.advance(2 * OBSOLETE_MAX);
         area.drop_idle(point);
         assert_eq!(disk.list(node).unwrap().len(), 1, "their sender waits for an answer");
-        drop(presence);
+        drop(transfer_alive);
         area.drop_idle(LogIndex(point.0 - 1));
         assert_eq!(disk.list(node).unwrap().len(), 1, "they are still needed");
         area.drop_idle(point);

@@ -1,10 +1,10 @@
 //! openraft's own storage suite on the real adapter, on the real and the simulated disk.
 //!
 //! The adapter implements openraft's log store on the *journal* (the node's write-ahead log), and
-//! its state machine on `kv` and the LSM engine. `Suited` wraps that state machine for the suite,
-//! which applies logs with gaps and installs snapshots without sending them. The suite uses neither
-//! watches (`Hub`) nor splits (`Seeder`, `Relatives`), but the state machine needs them to be
-//! constructed.
+//! its state machine on `kv` and the LSM engine. `SuiteMachine` wraps that state machine for the
+//! suite, which applies logs with gaps and installs snapshots without sending them. The suite uses
+//! neither watches (`Hub`) nor splits (`Seeder`, `SplitHost`), but the state machine needs them to
+//! be constructed.
 
 use std::io;
 use std::path::PathBuf;
@@ -29,15 +29,15 @@ use openraft::testing::log::{StoreBuilder, Suite};
 
 use super::disk_wait::DiskWait;
 use super::log_store::LogStore;
-use super::machine::{Builder, Machine, Progress, SharedMachine};
-use super::snapshot::{Incoming, SnapshotPayload, outgoing};
+use super::machine::{ApplyProgress, Builder, Machine, SharedMachine};
+use super::snapshot::{IncomingSnapshot, SnapshotPayload, outgoing};
 use super::staging::StagingArea;
-use super::tail::Tail;
+use super::tail::LogTail;
 use super::types::{
     Entry, LogId, Payload, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, Vote,
 };
 use crate::append_batcher::AppendBatcher;
-use crate::deps::{ApplyPools, FatalHook};
+use crate::deps::{ApplyPools, BadSectorHook, FatalHook};
 use crate::health::Health;
 use crate::leadership::{LastStamp, Leadership};
 use crate::options::Timings;
@@ -50,13 +50,13 @@ const GROUP: GroupId = GroupId { range: RangeId(1), replica: ReplicaId(1000) };
 const WATCHES: WatchLimits = WatchLimits { buffer_bytes_max: 4096, total_bytes_max: 4096 };
 
 /// Keeps a journal's writer thread running.
-pub(super) struct Guard {
+pub(super) struct WriterGuard {
     stop: Arc<AtomicBool>,
     journal: Arc<Journal>,
     writer: Option<Thread<()>>,
 }
 
-impl Drop for Guard {
+impl Drop for WriterGuard {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Release);
         self.journal.wake();
@@ -74,7 +74,7 @@ pub(super) struct Stores {
 }
 
 impl Stores {
-    pub(super) fn open(&self) -> (Guard, LogStore, Suited) {
+    pub(super) fn open(&self) -> (WriterGuard, LogStore, SuiteMachine) {
         let number = self.built.fetch_add(1, Ordering::Relaxed);
         let root = self.root.join(format!("{number}"));
         let entropy: Arc<dyn Entropy> = Arc::new(RealEntropy);
@@ -119,7 +119,7 @@ impl Stores {
         );
         let engine = Arc::new(engine.unwrap());
         let fatal = FatalHook::new(|reason| panic!("{reason}"));
-        let bad_sector: crate::SectorHook = Arc::new(|reason: &str| panic!("bad sector: {reason}"));
+        let bad_sector: BadSectorHook = Arc::new(|reason: &str| panic!("bad sector: {reason}"));
         let health = Health::new(GROUP, journal.clone(), fatal, bad_sector);
         let log = new_log(&journal, &health);
         let state = StateMachine::open(engine.clone()).unwrap();
@@ -129,7 +129,7 @@ impl Stores {
         let history = ReplicaHistory::new(WatchHistory::new(1 << 20));
         let hub = Hub::new(WATCHES, history, reader.point());
         let machine = Machine {
-            tail: Tail::new(0),
+            tail: LogTail::new(0),
             seeder: new_seeder(clock),
             state: SharedMachine::new(state),
             reader,
@@ -137,19 +137,19 @@ impl Stores {
             journal: journal.clone(),
             pool: Pool::inline(),
             apply_pools: ApplyPools::inline(),
-            progress: Arc::new(Progress::new(hub, Arc::new(leadership))),
+            progress: Arc::new(ApplyProgress::new(hub, Arc::new(leadership))),
             engine_work: Arc::new(|| {}),
             health,
         };
-        let suited = Suited { machine, disk: self.disk.clone(), engine_dir, last: None };
-        (Guard { stop, journal, writer: Some(writer.unwrap()) }, log, suited)
+        let wrapped = SuiteMachine { machine, disk: self.disk.clone(), engine_dir, last: None };
+        (WriterGuard { stop, journal, writer: Some(writer.unwrap()) }, log, wrapped)
     }
 }
 
 /// The interface to the other half of a split, for a replica that never splits.
-struct Alone;
+struct NoSplits;
 
-impl Relatives for Alone {
+impl Relatives for NoSplits {
     fn published_epoch(&self, _: RangeId) -> Option<holdfast_model::RangeEpoch> {
         None
     }
@@ -168,7 +168,7 @@ impl Relatives for Alone {
 }
 
 fn new_seeder(clock: Arc<dyn holdfast_env::Clock>) -> Seeder {
-    let (relatives, stop) = (Arc::new(Alone), holdfast_runtime::Tasks::new().stop_signal());
+    let (relatives, stop) = (Arc::new(NoSplits), holdfast_runtime::Tasks::new().stop_signal());
     Seeder { relatives, group: GROUP, node: NodeId(1), clock, stop, is_open: Arc::default() }
 }
 
@@ -177,7 +177,7 @@ fn new_log(journal: &Arc<Journal>, health: &Arc<Health>) -> LogStore {
         journal: journal.clone(),
         group: GROUP,
         health: health.clone(),
-        tail: Tail::new(0),
+        tail: LogTail::new(0),
         disk_wait: DiskWait::new(Arc::new(RealClock)),
         batcher: AppendBatcher::at_once(),
         reads: Pool::inline(),
@@ -185,8 +185,10 @@ fn new_log(journal: &Arc<Journal>, health: &Arc<Health>) -> LogStore {
     }
 }
 
-impl StoreBuilder<TypeConfig, LogStore, Suited, Guard> for Stores {
-    async fn build(&self) -> Result<(Guard, LogStore, Suited), StorageError<TypeConfig>> {
+impl StoreBuilder<TypeConfig, LogStore, SuiteMachine, WriterGuard> for Stores {
+    async fn build(
+        &self,
+    ) -> Result<(WriterGuard, LogStore, SuiteMachine), StorageError<TypeConfig>> {
         Ok(self.open())
     }
 }
@@ -194,14 +196,14 @@ impl StoreBuilder<TypeConfig, LogStore, Suited, Guard> for Stores {
 /// The machine, adapted to the suite. The suite applies logs with gaps, which `kv`
 /// refuses, and installs a snapshot of one machine in another without sending it; this
 /// fills the gaps and stages the files.
-pub(super) struct Suited {
+pub(super) struct SuiteMachine {
     pub(super) machine: Machine,
     disk: Arc<dyn Disk>,
     engine_dir: PathBuf,
     last: Option<LogId>,
 }
 
-impl RaftStateMachine<TypeConfig> for Suited {
+impl RaftStateMachine<TypeConfig> for SuiteMachine {
     type SnapshotData = SnapshotPayload;
     type SnapshotBuilder = Builder;
 
@@ -252,7 +254,7 @@ impl RaftStateMachine<TypeConfig> for Suited {
         let outgoing = outgoing(&to, NodeId(2), &vote, snapshot, &self.machine.health).unwrap();
         let mut source = outgoing.source();
         let header = outgoing.header;
-        let incoming = Incoming::from_header(&header).unwrap();
+        let incoming = IncomingSnapshot::from_header(&header).unwrap();
         assert_eq!(incoming.meta, *meta);
         let disk = self.disk.clone();
         let pool = Pool::start("switch", 1, 1)?;
@@ -296,7 +298,9 @@ fn run_suite(disk: Arc<dyn Disk>, root: PathBuf) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let stores = Stores { disk, root, built: AtomicU64::new(0) };
     runtime.block_on(async {
-        Suite::<TypeConfig, LogStore, Suited, Stores, Guard>::test_all(stores).await.unwrap();
+        Suite::<TypeConfig, LogStore, SuiteMachine, Stores, WriterGuard>::test_all(stores)
+            .await
+            .unwrap();
     });
 }
 

@@ -6,9 +6,8 @@
 //! openraft reports every commit to every follower at once, in a separate request if there are no
 //! entries to send. While entries are in flight that request is wasted, because their own requests,
 //! or the one after the last of them, report the same commit. A session therefore polls openraft
-//! only when there is an entry to send, or when the log is *settled*: everything in it is
-//! committed. If nothing at the follower waits for the commit, the session also waits a moment for
-//! the next entry.
+//! only when there is an entry to send, or when the whole log is committed. If nothing at the
+//! follower waits for the commit, the session also waits a moment for the next entry.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -21,7 +20,7 @@ use holdfast_runtime::stages::{Stage, StageClock, Wait};
 
 /// Last appended and last committed index of one replica's log.
 #[derive(Default)]
-pub(crate) struct Tail {
+pub(crate) struct LogTail {
     appended: AtomicU64,
     committed: AtomicU64,
     /// Index of the last entry that is durable here.
@@ -54,7 +53,7 @@ struct Listener {
     matched: AtomicU64,
 }
 
-impl Tail {
+impl LogTail {
     /// Creates the tail of a log that ends at `appended`.
     pub(crate) fn new(appended: u64) -> Arc<Self> {
         let (opened, synced) = (appended, appended.into());
@@ -89,7 +88,7 @@ impl Tail {
         let before = self.committed.fetch_max(index, Ordering::AcqRel);
         assert!(before <= index, "what is committed stays committed");
         self.stages.update(|| self.stage());
-        if self.is_settled() {
+        if self.is_fully_committed() {
             // Sessions whose follower can wait are woken by their own timer.
             let sessions = self.sessions.lock();
             let urgent = sessions.iter().filter(|s| !s.can_wait.load(Ordering::Acquire));
@@ -152,7 +151,7 @@ impl Tail {
     }
 
     /// Whether no entry is in flight.
-    pub(crate) fn is_settled(&self) -> bool {
+    pub(crate) fn is_fully_committed(&self) -> bool {
         self.committed.load(Ordering::Acquire) >= self.end()
     }
 
@@ -165,12 +164,12 @@ impl Tail {
 /// The subscription of a session, which is woken when the log grows, and when everything in it is
 /// committed, unless that can wait.
 pub(crate) struct Subscription {
-    tail: Arc<Tail>,
+    tail: Arc<LogTail>,
     listener: Arc<Listener>,
 }
 
 impl Subscription {
-    pub(crate) fn new(tail: Arc<Tail>) -> Self {
+    pub(crate) fn new(tail: Arc<LogTail>) -> Self {
         let listener = Arc::<Listener>::default();
         tail.sessions.lock().push(listener.clone());
         Self { tail, listener }
@@ -199,8 +198,8 @@ impl Subscription {
     }
 
     /// Returns the last committed index if no entry is in flight.
-    pub(crate) fn settled(&self) -> Option<u64> {
-        self.tail.is_settled().then(|| self.tail.committed.load(Ordering::Acquire))
+    pub(crate) fn commit_of_whole_log(&self) -> Option<u64> {
+        self.tail.is_fully_committed().then(|| self.tail.committed.load(Ordering::Acquire))
     }
 }
 
@@ -219,9 +218,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn wait_for_the_log_is_divided_by_the_progress_of_its_oldest_entry() {
-        let tail = Tail::new(0);
-        let steps: [fn(&Tail, u64); 4] =
-            [Tail::ends_at, Tail::synced, Tail::committed, Tail::applied];
+        let tail = LogTail::new(0);
+        let steps: [fn(&LogTail, u64); 4] =
+            [LogTail::ends_at, LogTail::synced, LogTail::committed, LogTail::applied];
         let request = Box::pin(async {
             let _wait = tail.wait();
             for (ms, step) in (1..).zip(steps) {

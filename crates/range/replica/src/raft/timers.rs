@@ -10,27 +10,27 @@
 
 use holdfast_env::lock::Mutex;
 
-use crate::raft::Group;
+use crate::raft::RaftHandle;
 
 /// The timers of one replica.
 pub(crate) struct Timers {
     /// openraft's handle of the Raft group.
-    raft: Group,
+    raft: RaftHandle,
     /// A lock, since the replica's thread and the node's periodic check both change them: the last
     /// change must also be the last that openraft sees.
-    reasons: Mutex<Reasons>,
+    reasons: Mutex<StopReasons>,
 }
 
 /// The reasons to stop a timer.
 #[derive(Clone, Copy, Default)]
-struct Reasons {
+struct StopReasons {
     is_parked: bool,
     is_booted: bool,
     /// Number of leadership transfers in progress.
     transfers: usize,
 }
 
-impl Reasons {
+impl StopReasons {
     fn allow_elections(self) -> bool {
         self.is_booted && !self.is_parked && self.transfers == 0
     }
@@ -39,7 +39,7 @@ impl Reasons {
 impl Timers {
     /// Takes control of the timers of `raft`, which was built with heartbeats and without
     /// elections.
-    pub(crate) fn new(raft: Group) -> Self {
+    pub(crate) fn new(raft: RaftHandle) -> Self {
         Self { raft, reasons: Mutex::default() }
     }
 
@@ -71,7 +71,7 @@ impl Timers {
     }
 
     /// Sets only the switches that change, since each one wakes openraft's core.
-    fn change(&self, change: impl FnOnce(&mut Reasons)) {
+    fn change(&self, change: impl FnOnce(&mut StopReasons)) {
         let mut reasons = self.reasons.lock();
         let before = *reasons;
         change(&mut reasons);

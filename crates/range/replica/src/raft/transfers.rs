@@ -27,7 +27,7 @@ pub struct SnapshotProgress {
 
 /// A snapshot in progress.
 #[derive(Debug)]
-pub(crate) struct Transfer {
+pub(crate) struct SnapshotTransfer {
     total_bytes: u64,
     /// Time at which it began, monotonic.
     began: Duration,
@@ -37,7 +37,7 @@ pub(crate) struct Transfer {
     sent_bytes: AtomicU64,
 }
 
-impl Transfer {
+impl SnapshotTransfer {
     /// Returns the bytes that were sent, or that the receiver had before.
     pub(crate) fn reached_bytes(&self) -> u64 {
         let sent = self.sent_bytes.load(Ordering::Relaxed);
@@ -58,23 +58,23 @@ impl Transfer {
 
 /// The snapshots in progress, by receiver: one at most for each.
 #[derive(Debug)]
-pub(crate) struct Transfers {
+pub(crate) struct SnapshotTransfers {
     clock: Arc<dyn Clock>,
-    by_receiver: Mutex<BTreeMap<ReplicaId, Weak<Transfer>>>,
+    by_receiver: Mutex<BTreeMap<ReplicaId, Weak<SnapshotTransfer>>>,
 }
 
-impl Transfers {
+impl SnapshotTransfers {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
         Self { clock, by_receiver: Mutex::default() }
     }
 
     /// Begins a transfer of `total_bytes` to the replica `to`. It lasts until the result is
     /// dropped.
-    pub(crate) fn begin(&self, to: ReplicaId, total_bytes: u64) -> Arc<Transfer> {
+    pub(crate) fn begin(&self, to: ReplicaId, total_bytes: u64) -> Arc<SnapshotTransfer> {
         let staged_bytes = AtomicU64::new(0);
         let sent_bytes = AtomicU64::new(0);
         let began = self.clock.monotonic();
-        let transfer = Arc::new(Transfer { total_bytes, began, staged_bytes, sent_bytes });
+        let transfer = Arc::new(SnapshotTransfer { total_bytes, began, staged_bytes, sent_bytes });
         let mut transfers = self.by_receiver.lock();
         transfers.retain(|_, transfer| transfer.strong_count() > 0);
         transfers.insert(to, Arc::downgrade(&transfer));
@@ -85,7 +85,7 @@ impl Transfers {
     pub(crate) fn progress(&self) -> BTreeMap<ReplicaId, SnapshotProgress> {
         let now = self.clock.monotonic();
         let transfers = self.by_receiver.lock();
-        let progress = |(to, transfer): (&ReplicaId, &Weak<Transfer>)| {
+        let progress = |(to, transfer): (&ReplicaId, &Weak<SnapshotTransfer>)| {
             Some((*to, transfer.upgrade()?.progress(now)))
         };
         transfers.iter().filter_map(progress).collect()
@@ -95,18 +95,18 @@ impl Transfers {
 /// Counts what is taken from `source` as sent by `transfer`.
 pub(crate) fn counted(
     source: Box<dyn SnapshotSource>,
-    transfer: &Arc<Transfer>,
+    transfer: &Arc<SnapshotTransfer>,
 ) -> Box<dyn SnapshotSource> {
-    Box::new(Counted { source, transfer: Arc::downgrade(transfer) })
+    Box::new(CountingSource { source, transfer: Arc::downgrade(transfer) })
 }
 
-struct Counted {
+struct CountingSource {
     source: Box<dyn SnapshotSource>,
     /// Weak, because a disk that hangs may keep the source long after the transfer was given up.
-    transfer: Weak<Transfer>,
+    transfer: Weak<SnapshotTransfer>,
 }
 
-impl SnapshotSource for Counted {
+impl SnapshotSource for CountingSource {
     fn resume(&mut self, staged: Vec<peer::StagedFile>) {
         if let Some(transfer) = self.transfer.upgrade() {
             let bytes = staged.iter().map(|file| file.bytes).fold(0, u64::saturating_add);
@@ -145,7 +145,7 @@ mod tests {
     #[test]
     fn the_rate_counts_what_this_transfer_has_sent_and_its_end_leaves_nothing() {
         let time = SimTime::new();
-        let transfers = Transfers::new(Arc::new(SimClock::new(time.clone())));
+        let transfers = SnapshotTransfers::new(Arc::new(SimClock::new(time.clone())));
         let transfer = transfers.begin(ReplicaId(7), 1_000);
         let mut source = counted(Box::new(Endless), &transfer);
         source.resume(vec![peer::StagedFile { file: "a".into(), bytes: 400 }]);

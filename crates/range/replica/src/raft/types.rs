@@ -16,7 +16,7 @@ use crate::raft::snapshot::SnapshotPayload;
 pub struct TypeConfig;
 
 impl openraft::RaftTypeConfig for TypeConfig {
-    type D = Encoded;
+    type D = EncodedCommands;
     type R = Applied;
     type NodeId = ReplicaId;
     type Node = RaftNode;
@@ -42,7 +42,7 @@ impl openraft::RaftTypeConfig for TypeConfig {
 pub(crate) type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, ReplicaId>;
 pub(crate) type LogId = openraft::LogId<LeaderId>;
 pub(crate) type Vote = openraft::Vote<LeaderId>;
-pub(crate) type Payload = openraft::EntryPayload<Encoded, Membership>;
+pub(crate) type Payload = openraft::EntryPayload<EncodedCommands, Membership>;
 pub(crate) type Entry = openraft::Entry<LeaderId, Payload>;
 pub(crate) type Membership = openraft::Membership<ReplicaId, RaftNode>;
 pub(crate) type StoredMembership = openraft::StoredMembership<LeaderId, Membership>;
@@ -51,7 +51,7 @@ pub(crate) type Snapshot = openraft::Snapshot<LeaderId, Membership, SnapshotPayl
 pub(crate) type AppendEntries = openraft::raft::AppendEntriesRequest<TypeConfig>;
 pub(crate) type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
 pub(crate) type VoteResponse = openraft::raft::VoteResponse<TypeConfig>;
-pub(crate) type Transfer = openraft::raft::TransferLeaderRequest<TypeConfig>;
+pub(crate) type TransferLeaderRequest = openraft::raft::TransferLeaderRequest<TypeConfig>;
 pub(crate) type AppendResult = openraft::raft::AppendResult<TypeConfig>;
 pub(crate) type AppendError = openraft::raft::AppendError<TypeConfig>;
 pub(crate) type RpcError = openraft::errors::RPCError<TypeConfig>;
@@ -63,15 +63,15 @@ pub(crate) type WriteResult = openraft::raft::ClientWriteResult<TypeConfig>;
 /// Encoded once at the leader; the write-ahead log, the network and the state machine share these
 /// bytes.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Encoded(pub(crate) Bytes);
+pub struct EncodedCommands(pub(crate) Bytes);
 
-impl fmt::Debug for Encoded {
+impl fmt::Debug for EncodedCommands {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} bytes", self.0.len())
     }
 }
 
-impl fmt::Display for Encoded {
+impl fmt::Display for EncodedCommands {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(self, f)
     }

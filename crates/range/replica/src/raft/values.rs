@@ -18,9 +18,9 @@ use openraft::{OptionalSend, OptionalSync};
 use smallvec::SmallVec;
 
 /// The kind of watched value that openraft uses.
-pub struct Values;
+pub struct WatchChannels;
 
-impl Watch for Values {
+impl Watch for WatchChannels {
     type Sender<T: OptionalSend + OptionalSync> = Publisher<T>;
     type Receiver<T: OptionalSend + OptionalSync> = Subscriber<T>;
     type Ref<'a, T: OptionalSend + 'a> = RwLockReadGuard<'a, T>;
@@ -93,7 +93,7 @@ impl<T> Drop for Publisher<T> {
     }
 }
 
-impl<T: OptionalSend + OptionalSync> WatchSender<Values, T> for Publisher<T> {
+impl<T: OptionalSend + OptionalSync> WatchSender<WatchChannels, T> for Publisher<T> {
     fn send(&self, mut value: T) -> Result<(), SendError<T>> {
         if self.0.state.lock().subscribers == 0 {
             return Err(SendError(value));
@@ -151,7 +151,7 @@ impl<T> Drop for Subscriber<T> {
     }
 }
 
-impl<T: OptionalSend + OptionalSync> WatchReceiver<Values, T> for Subscriber<T> {
+impl<T: OptionalSend + OptionalSync> WatchReceiver<WatchChannels, T> for Subscriber<T> {
     async fn changed(&mut self) -> Result<(), RecvError> {
         Change { subscriber: self, is_awaited: false }.await
     }
@@ -239,7 +239,7 @@ mod tests {
 
     #[test]
     fn a_change_wakes_who_waits_for_it_and_nobody_who_gave_up() {
-        let (publisher, mut subscriber) = Values::channel(0);
+        let (publisher, mut subscriber) = WatchChannels::channel(0);
         let woken = Arc::new(Woken::default());
         let waker = Waker::from(woken.clone());
         let mut context = Context::from_waker(&waker);
@@ -256,7 +256,7 @@ mod tests {
 
     #[test]
     fn the_last_value_is_seen_after_its_publisher_has_gone() {
-        let (publisher, mut subscriber) = Values::channel(0);
+        let (publisher, mut subscriber) = WatchChannels::channel(0);
         assert!(publisher.send(1).is_ok());
         drop(publisher);
         assert_eq!(subscriber.changed().now_or_never(), Some(Ok(())));

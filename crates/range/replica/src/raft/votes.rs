@@ -65,7 +65,7 @@ impl NetworkShared {
         let request = convert::vote_request_to_wire(request, true);
         // In a range that a split has just created, the voter may be restarting to install its
         // initial data.
-        let repeats = || child::is_newborn(&self.journal, self.group());
+        let repeats = || child::has_only_seed(&self.journal, self.group());
         self.request(to, request, self.timings.election_max, repeats).await
     }
 

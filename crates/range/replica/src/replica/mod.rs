@@ -1,5 +1,5 @@
-//! [`Replica`], the handle through which a node uses one member of a Raft group, and [`Inner`], the
-//! state that the handle shares with the replica's tasks.
+//! [`Replica`], the handle through which a node uses one member of a Raft group, and
+//! [`ReplicaState`], the state that the handle shares with the replica's tasks.
 //!
 //! This file has proposals, watches and the life cycle. Other modules add the methods for reads,
 //! membership, splits and the requests of peers.
@@ -25,6 +25,7 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 
 use crate::admission::Admission;
+use crate::apply_stall::ApplyStall;
 use crate::contention::{Recheck, Waited};
 use crate::elections;
 #[cfg(doc)]
@@ -35,17 +36,16 @@ use crate::leadership::{LeaderInfo, Leadership, Role};
 use crate::options::ReplicaOptions;
 use crate::probes::FollowerReads;
 use crate::proposer::{Committed, Proposer};
-use crate::raft::Group;
+use crate::raft::RaftHandle;
 use crate::raft::disk_wait::DiskWait;
-use crate::raft::machine::{Progress, SharedMachine};
+use crate::raft::machine::{ApplyProgress, SharedMachine};
 use crate::raft::network::NetworkShared;
 use crate::raft::runtime::{self, Context};
 use crate::raft::staging::StagingArea;
 use crate::renewals::Renewals;
-use crate::rounds::{Proofs, Rounds};
+use crate::rounds::{ReadRounds, StalenessProofs};
 use crate::sleep::Sleep;
 use crate::split::child::seed_index;
-use crate::standstill::Standstill;
 
 /// Longest wait for the tasks of a stopping replica, and for openraft's main task, its *core*.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -53,11 +53,11 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// One copy of a range (one shard). Clones are the same replica.
 #[derive(Clone)]
 pub struct Replica {
-    pub(crate) inner: Arc<Inner>,
+    pub(crate) inner: Arc<ReplicaState>,
 }
 
 /// State shared by the handle and the tasks of a replica.
-pub(crate) struct Inner {
+pub(crate) struct ReplicaState {
     pub(crate) options: ReplicaOptions,
     /// The range and replica IDs, which identify its log in the journal.
     pub(crate) group: GroupId,
@@ -80,22 +80,22 @@ pub(crate) struct Inner {
     /// The clock and randomness for openraft's tasks.
     pub(crate) context: Arc<Context>,
     /// The handle of openraft.
-    pub(crate) raft: Group,
+    pub(crate) raft: RaftHandle,
     /// The state machine, which applies committed entries.
     pub(crate) state: SharedMachine,
     /// Reads the applied state.
     pub(crate) reader: Reader,
     /// The progress of the state machine, such as the applied index.
-    pub(crate) progress: Arc<Progress>,
+    pub(crate) progress: Arc<ApplyProgress>,
     pub(crate) leadership: Arc<Leadership>,
     /// Handles storage errors, and records why the replica has stopped.
     pub(crate) health: Arc<Health>,
     /// Times the writes to the log, to distinguish a slow disk from one that hangs.
     pub(crate) disk_wait: Arc<DiskWait>,
     /// Detects that this replica applies nothing of what its group has committed.
-    pub(crate) standstill: Standstill,
+    pub(crate) apply_stall: ApplyStall,
     /// Detects that a leader applies nothing of its own log.
-    pub(crate) backlog: Standstill,
+    pub(crate) commit_stall: ApplyStall,
     /// Whether openraft's core has ended.
     has_ended: Arc<AtomicBool>,
     /// The state that the connections to the other replicas share.
@@ -103,19 +103,19 @@ pub(crate) struct Inner {
     /// Batches commands into log entries.
     pub(crate) proposer: Proposer,
     /// The queue of linearizable reads that wait for a quorum to confirm the leader.
-    pub(crate) rounds: Rounds,
+    pub(crate) rounds: ReadRounds,
     /// The same for reads that may rely on the leader lease.
-    pub(crate) lease_rounds: Rounds,
+    pub(crate) lease_rounds: ReadRounds,
     /// The times of recent confirmations, which bound how stale a read of the local state can be.
-    pub(crate) proofs: Arc<Proofs>,
+    pub(crate) proofs: Arc<StalenessProofs>,
     /// Tracks whether clients read the local state (follower reads), and so need such bounds.
     pub(crate) follower_reads: FollowerReads,
     /// The renewals of clients' leases (TTLs that several keys share) that are in flight.
     pub(crate) renewals: Renewals,
     /// Time of the leader's last message, monotonic nanoseconds.
-    pub(crate) heard_at_nanos: AtomicU64,
+    pub(crate) leader_contact_nanos: AtomicU64,
     /// The highest index that a leader has reported as committed. The log may end before it.
-    pub(crate) heard_commit: AtomicU64,
+    pub(crate) leader_commit_index: AtomicU64,
     /// Time at which the replica was opened, monotonic.
     pub(crate) opened_at: Duration,
     /// Whether the time after a restart has passed in which the replica must not vote.
@@ -126,7 +126,7 @@ pub(crate) struct Inner {
     /// old range, before it accepts a snapshot.
     pub(crate) seed_deadline: OnceLock<Deadline>,
     /// Nodes whose connection is lost. A lock, since other threads report them.
-    pub(crate) lost: Mutex<elections::Losses>,
+    pub(crate) lost: Mutex<elections::LostNodes>,
     /// Stops the timers while the range is idle.
     pub(crate) sleep: Arc<Sleep>,
     /// Whether the range had a leader at the node's last periodic check of its replicas.
@@ -226,8 +226,8 @@ impl Replica {
         self.inner.leadership.is_leader()
     }
 
-    /// Follows [`Replica::is_led`], as of the last call of [`Replica::tend`]; also false while the
-    /// replica is [stalled](crate::ReplicationState::Stalled) or
+    /// Follows [`Replica::is_led`], as of the last call of [`Replica::periodic_check`]; also false
+    /// while the replica is [stalled](crate::ReplicationState::Stalled) or
     /// [distrusted](Replica::is_distrusted). If a leader was known when the replica was opened, it
     /// counts as heard from at that moment.
     pub fn led_watch(&self) -> watch::Receiver<bool> {
@@ -347,11 +347,11 @@ impl Replica {
         self.inner.leadership.note_heard(is_heard);
         let is_stalled = self.is_stalled(info.role);
         self.inner.leadership.note_stalled(is_stalled);
-        self.backlog_for(info.role);
+        self.commit_stalled_for(info.role);
         let is_led = info.leader.is_some() && is_heard && !is_stalled && !self.is_distrusted();
         self.inner.led.send_if_modified(|known| std::mem::replace(known, is_led) != is_led);
         let is_quiet = info.role == Role::Follower && info.leader.is_some();
-        let fresh = self.inner.unheard_for() < self.inner.sleep.silence_max();
+        let fresh = self.inner.since_leader_contact() < self.inner.sleep.silence_max();
         if is_quiet && fresh && self.inner.may_campaign() { self.park() } else { self.unpark() }
     }
 
@@ -366,7 +366,7 @@ impl Replica {
     }
 }
 
-impl Inner {
+impl ReplicaState {
     /// Runs `future` on the replica's reactor, with its clock, until the replica stops.
     pub(crate) fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
         let future = runtime::scope(self.context.clone(), future);
@@ -431,8 +431,8 @@ impl Inner {
     }
 
     /// Returns the time since the last message of the leader.
-    pub(crate) fn unheard_for(&self) -> Duration {
-        let heard = Duration::from_nanos(self.heard_at_nanos.load(Ordering::Acquire));
+    pub(crate) fn since_leader_contact(&self) -> Duration {
+        let heard = Duration::from_nanos(self.leader_contact_nanos.load(Ordering::Acquire));
         self.clock.monotonic().saturating_sub(heard)
     }
 
@@ -447,12 +447,12 @@ impl Inner {
         let replication = metrics.replication.iter().flatten();
         let matched = replication.map(|(id, matched)| (*id, matched.map_or(seed, |m| m.index)));
         let matched: BTreeMap<ReplicaId, u64> = matched.collect();
-        let restored = &self.network.restored;
-        restored.update(self.clock.monotonic(), |follower| {
+        let catch_ups = &self.network.catch_ups;
+        catch_ups.update(self.clock.monotonic(), |follower| {
             let index = matched.get(&follower).copied()?;
             (index + 1 < retained_from && self.network.may_hold_log()).then_some(index)
         });
-        let is_retained = |id, index| index + 1 >= retained_from || restored.contains(id);
+        let is_retained = |id, index| index + 1 >= retained_from || catch_ups.contains(id);
         let retained = matched.into_iter().filter(|(id, index)| is_retained(*id, *index));
         retained.map(|(_, index)| index).min().unwrap_or(u64::MAX)
     }

@@ -23,41 +23,41 @@ use holdfast_runtime::{BoxFuture, Tasks, apart, spawn_on};
 use holdfast_watch::{Hub, ReplicaHistory, WatchHistory, WatchLimits};
 use tokio::sync::{mpsc, watch};
 
-use super::{Inner, Replica};
+use super::{Replica, ReplicaState};
 use crate::admission::Admission;
+use crate::apply_stall::ApplyStall;
 use crate::deps::Deps;
 use crate::error::{Error, Result};
 use crate::force::{self, Force};
-use crate::fork::Forks;
+use crate::fork::ForkDetector;
 use crate::health::Health;
 use crate::leadership::Leadership;
 use crate::membership::votes;
 use crate::options::ReplicaOptions;
 use crate::pace::PaceTracker;
 use crate::probes::{self, FollowerReads};
-use crate::proposer::{Growth, NoGrowth, Packer, Proposer};
+use crate::proposer::{Backpressure, Packer, Proposer, WriteStall};
 use crate::raft::acks::QuorumAcks;
+use crate::raft::catch_ups::SnapshotCatchUps;
 use crate::raft::disk_wait::DiskWait;
 use crate::raft::log_store::{self, LogStore};
-use crate::raft::machine::{self, Machine, Progress, SharedMachine};
-use crate::raft::network::{Factory, Holds, NetworkShared};
-use crate::raft::restored::Restored;
+use crate::raft::machine::{self, ApplyProgress, Machine, SharedMachine};
+use crate::raft::network::{NetworkFactory, NetworkShared, PurgeHolds};
 use crate::raft::runtime::{self, Context};
 use crate::raft::staging::StagingArea;
-use crate::raft::tail::Tail;
-use crate::raft::transfers::Transfers;
-use crate::raft::{Group, codec};
+use crate::raft::tail::LogTail;
+use crate::raft::transfers::SnapshotTransfers;
+use crate::raft::{RaftHandle, codec};
 use crate::renewals::{self, RenewalRequest, Renewals};
-use crate::rounds::{Assurance, RoundTask, Rounds};
+use crate::rounds::{Confirmation, ReadRoundTask, ReadRounds};
 use crate::sleep::Sleep;
 use crate::split::child::{self, Heritage};
 use crate::split::holds::SplitHolds;
 use crate::split::seed::{self, Seeder};
-use crate::standstill::Standstill;
 use crate::{background, elections};
 
 /// The receiving ends of the callers' queues, for the tasks.
-struct Queues {
+struct RequestQueues {
     /// Commands to append to the log.
     proposals: mpsc::Receiver<Box<crate::proposer::Proposal>>,
     /// Reads that wait for a *round*, in which a quorum confirms the leader.
@@ -83,8 +83,8 @@ impl Replica {
     }
 
     /// Opens the child of a split like [`Replica::open`], after [`StagedSeed::install`] has stopped
-    /// it. It keeps its vote, and campaigns at once if its parent leads. `heritage` says whether
-    /// that is the case, and has the parent's replicated clock, by which data expires.
+    /// it. It keeps its vote, and campaigns at once if its parent leads. `inherited_state` says
+    /// whether that is the case, and has the parent's replicated clock, by which data expires.
     ///
     /// # Errors
     /// Those of [`Replica::open`].
@@ -129,9 +129,9 @@ impl Replica {
             let within = context.clone();
             let opening = async move {
                 let state = recover(&options, &deps, force).await?;
-                let replica = open_here(options, deps, state, within, heritage).await?;
+                let replica = open_on_reactor(options, deps, state, within, heritage).await?;
                 if heritage.is_some_and(|heritage| heritage.campaigns) {
-                    replica.inner.spawn(child::lead_first(replica.inner.clone()));
+                    replica.inner.spawn(child::campaign_after_seed(replica.inner.clone()));
                 }
                 Ok(replica)
             };
@@ -151,7 +151,7 @@ async fn recover(
     let state = open_state(deps).await?;
     let group = GroupId { range: options.range, replica: options.replica };
     // Makes the log continue from the applied state if it ends before that, as after a snapshot.
-    close_gap(&deps.journal, group, state.applied().position)?;
+    purge_to_applied(&deps.journal, group, state.applied().position)?;
     let health = new_health(group, deps, &state.reader());
     if let Some(force) = force {
         let applied = (state.applied().position, state.reader());
@@ -167,7 +167,7 @@ async fn recover(
 }
 
 /// Opens the replica on the reactor, in its context.
-async fn open_here(
+async fn open_on_reactor(
     options: ReplicaOptions,
     deps: Deps,
     (state, health): (StateMachine, Arc<Health>),
@@ -182,17 +182,17 @@ async fn open_here(
     let network = new_network(&options, &deps, &health, &leadership, &reader);
     let disk_wait = network.disk_wait.clone();
     let log = new_log(group, &deps, &health, (&network.tail, &disk_wait));
-    let tasks = Tasks::new();
+    let (tasks, factory) = (Tasks::new(), NetworkFactory(network.clone()));
     let machine = new_machine(state, (&options, &deps), &progress, &health, &tasks, &network.tail);
     let (state, is_open) = (machine.state.clone(), machine.seeder.is_open.clone());
-    let factory = Factory(network.clone());
-    let built = apart(pin!(Group::build(options.replica, config, factory, log, machine))).await;
+    let built =
+        apart(pin!(RaftHandle::build(options.replica, config, factory, log, machine))).await;
     let raft = built.map_err(|fatal| Error::Stopped(fatal.to_string()))?;
-    let (rounds, reads) = Rounds::new(reader.clone());
-    let (lease_rounds, lease_reads) = Rounds::new(reader.clone());
+    let (rounds, reads) = ReadRounds::new(reader.clone());
+    let (lease_rounds, lease_reads) = ReadRounds::new(reader.clone());
     let (renewals, renewal_requests) = Renewals::new();
     let (proposer, proposals) = new_proposer(&options, &deps, &leadership, &reader, &network.tail);
-    let inner = Arc::new(Inner {
+    let inner = Arc::new(ReplicaState {
         group,
         sleep: Sleep::new(&raft, &network, &deps.clock, &options.timings),
         staging: new_staging(&options, &deps),
@@ -214,8 +214,8 @@ async fn open_here(
         leadership,
         health,
         disk_wait,
-        standstill: Standstill::default(),
-        backlog: Standstill::default(),
+        apply_stall: ApplyStall::default(),
+        commit_stall: ApplyStall::default(),
         has_ended: Arc::default(),
         network,
         proposer,
@@ -224,8 +224,8 @@ async fn open_here(
         proofs: Arc::default(),
         follower_reads: FollowerReads::default(),
         renewals,
-        heard_at_nanos: AtomicU64::new(0),
-        heard_commit: AtomicU64::new(0),
+        leader_contact_nanos: AtomicU64::new(0),
+        leader_commit_index: AtomicU64::new(0),
         boot_delay_over: AtomicBool::new(false),
         may_have_granted_lease,
         seed_deadline: OnceLock::new(),
@@ -234,7 +234,7 @@ async fn open_here(
         options,
     });
     is_open.store(true, Ordering::Release);
-    inner.start(Queues { proposals, reads, lease_reads, renewal_requests });
+    inner.start(RequestQueues { proposals, reads, lease_reads, renewal_requests });
     Ok(Replica { inner })
 }
 
@@ -250,7 +250,7 @@ fn new_log(
     group: GroupId,
     deps: &Deps,
     health: &Arc<Health>,
-    (tail, disk_wait): (&Arc<Tail>, &Arc<DiskWait>),
+    (tail, disk_wait): (&Arc<LogTail>, &Arc<DiskWait>),
 ) -> LogStore {
     LogStore {
         journal: deps.journal.clone(),
@@ -301,7 +301,7 @@ fn new_health(group: GroupId, deps: &Deps, reader: &Reader) -> Arc<Health> {
 /// between the installation of a snapshot and the purge of the log that it replaces, and in the new
 /// child of a split. The journal writes in order, so the purge is durable before any later vote or
 /// entry is.
-fn close_gap(
+fn purge_to_applied(
     journal: &Journal,
     group: GroupId,
     applied: Option<holdfast_kv::LogPosition>,
@@ -331,14 +331,14 @@ fn new_progress(
     history: Arc<WatchHistory>,
     reader: &Reader,
     leadership: &Arc<Leadership>,
-) -> Arc<Progress> {
+) -> Arc<ApplyProgress> {
     let is_tiny = holdfast_env::buggify::is_chosen(holdfast_env::buggify::Variant::TinyWatchBuffer);
     let limits = WatchLimits {
         buffer_bytes_max: if is_tiny { 0 } else { options.watch_buffer_bytes },
         total_bytes_max: options.watch_total_bytes,
     };
     let hub = Hub::new(limits, ReplicaHistory::new(history), reader.point());
-    let progress = Progress::new(hub, leadership.clone());
+    let progress = ApplyProgress::new(hub, leadership.clone());
     progress.reset(reader);
     Arc::new(progress)
 }
@@ -353,10 +353,10 @@ fn new_staging(options: &ReplicaOptions, deps: &Deps) -> Arc<StagingArea> {
 fn new_machine(
     state: StateMachine,
     (options, deps): (&ReplicaOptions, &Deps),
-    progress: &Arc<Progress>,
+    progress: &Arc<ApplyProgress>,
     health: &Arc<Health>,
     tasks: &Tasks,
-    tail: &Arc<Tail>,
+    tail: &Arc<LogTail>,
 ) -> Machine {
     progress.note_membership(&state.applied());
     let seeder = Seeder {
@@ -404,16 +404,16 @@ fn new_network(
         disk_wait: DiskWait::new(deps.clock.clone()),
         successor_due: Mutex::default(),
         rounds: Default::default(),
-        probed: Default::default(),
-        holds: Holds::default(),
+        heartbeat_wanted: Default::default(),
+        holds: PurgeHolds::default(),
         split_holds: SplitHolds::new(deps.relatives.clone(), reader.clone()),
-        restored: Restored::default(),
+        catch_ups: SnapshotCatchUps::default(),
         pace: PaceTracker::default(),
         traffic: Arc::default(),
-        transfers: Transfers::new(deps.clock.clone()),
+        transfers: SnapshotTransfers::new(deps.clock.clone()),
         health: health.clone(),
-        forks: Forks::new(group, deps, reader.clone(), health.clone()),
-        tail: Tail::new(last.map_or(0, |position| position.index)),
+        forks: ForkDetector::new(group, deps, reader.clone(), health.clone()),
+        tail: LogTail::new(last.map_or(0, |position| position.index)),
         time: Arc::new(move || clock.leader_time_ms()),
         leadership: leadership.clone(),
         acks: QuorumAcks::new(deps.clock.clone(), options.timings.election_max, leadership.clone()),
@@ -425,7 +425,7 @@ fn new_proposer(
     deps: &Deps,
     leadership: &Arc<Leadership>,
     reader: &Reader,
-    tail: &Arc<Tail>,
+    tail: &Arc<LogTail>,
 ) -> (Proposer, mpsc::Receiver<Box<crate::proposer::Proposal>>) {
     let range_budget =
         Admission::new("too many bytes are in flight in the range", options.in_flight_bytes_max);
@@ -436,22 +436,30 @@ fn new_proposer(
     let node = node_budget.clone();
     let sample = move || {
         if range.refuses_growth() || node.refuses_growth() {
-            return Err(NoGrowth::Full);
+            return Err(WriteStall::Full);
         }
         match journal.accepts_writes() {
             true => Ok(engine.overload_milli()),
-            false if journal.is_out_of_space() => Err(NoGrowth::Full),
-            false => Err(NoGrowth::Unwritten),
+            false if journal.is_out_of_space() => Err(WriteStall::Full),
+            false => Err(WriteStall::JournalBacklog),
         }
     };
     let is_system = options.range == RangeId(0);
-    let growth = if is_system { Growth::of_system() } else { Growth::new(sample) };
+    let backpressure =
+        if is_system { Backpressure::of_system() } else { Backpressure::new(sample) };
     let reading = (reader.clone(), deps.apply_pools.reads.clone());
-    Proposer::new(leadership.clone(), range_budget, node_budget, growth, reading, tail.clone())
+    Proposer::new(
+        leadership.clone(),
+        range_budget,
+        node_budget,
+        backpressure,
+        reading,
+        tail.clone(),
+    )
 }
 
-impl Inner {
-    fn start(self: &Arc<Self>, queues: Queues) {
+impl ReplicaState {
+    fn start(self: &Arc<Self>, queues: RequestQueues) {
         self.raft.run();
         self.spawn(elections::follow(self.clone()));
         self.spawn(background::end_on_failure(self.clone()));
@@ -464,8 +472,8 @@ impl Inner {
         let packer =
             Packer::new(queues.proposals, raft, &self.proposer, lease, clock, journal, sleep);
         self.spawn(packer.run());
-        let lease = Assurance::Lease(self.options.timings.lease_ack_age_max());
-        self.spawn_rounds(queues.reads, Assurance::Quorum);
+        let lease = Confirmation::Lease(self.options.timings.lease_ack_age_max());
+        self.spawn_rounds(queues.reads, Confirmation::Quorum);
         self.spawn_rounds(queues.lease_reads, lease);
         self.spawn(renewals::collect(self.clone(), queues.renewal_requests));
         self.spawn(background::expire(self.clone()));
@@ -474,10 +482,14 @@ impl Inner {
         self.spawn(probes::probe(self.clone()));
     }
 
-    fn spawn_rounds(&self, queue: mpsc::Receiver<crate::rounds::Responder>, assurance: Assurance) {
-        let rounds = Arc::new(RoundTask {
+    fn spawn_rounds(
+        &self,
+        queue: mpsc::Receiver<crate::rounds::Responder>,
+        confirmation: Confirmation,
+    ) {
+        let rounds = Arc::new(ReadRoundTask {
             waiting: tokio::sync::Mutex::new(queue),
-            assurance,
+            confirmation,
             raft: self.raft.clone(),
             leadership: self.leadership.clone(),
             progress: self.progress.clone(),
@@ -488,7 +500,7 @@ impl Inner {
             sleep: self.sleep.clone(),
             unapplied: self.proposer.unapplied.clone(),
         });
-        for _ in 0..RoundTask::at_once() {
+        for _ in 0..ReadRoundTask::at_once() {
             self.spawn(rounds.clone().run());
         }
     }
@@ -509,7 +521,7 @@ mod tests {
             bytes_of(elections::follow),
             bytes_of(background::end_on_failure),
             bytes_of(Packer::run),
-            bytes_of(RoundTask::run),
+            bytes_of(ReadRoundTask::run),
             bytes_of(|(inner, disk_wait)| renewals::collect(inner, disk_wait)),
             bytes_of(background::expire),
             bytes_of(background::compact),

@@ -14,7 +14,7 @@
 //! its seed, before it accepts a snapshot instead.
 //!
 //! The *journal* is the node's write-ahead log, and the *engine* stores the applied state.
-//! `network.tail` caches the last appended and committed log indexes, and `relatives` gives access
+//! `network.tail` caches the last appended and committed log indexes, and `split_host` gives access
 //! to the parent's replica on this node.
 
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use holdfast_journal::{GroupId, Journal};
 use holdfast_runtime::{Deadline, sleep};
 
 use crate::range_time::LeaderTime;
-use crate::replica::{Inner, Replica};
+use crate::replica::{Replica, ReplicaState};
 
 /// Time for which an empty child delays its leader's entries and snapshots in the hope of a seed,
 /// which is local and so costs less than a snapshot.
@@ -53,8 +53,7 @@ impl Replica {
     }
 }
 
-// `Inner` is the state that a replica shares with its tasks.
-impl Inner {
+impl ReplicaState {
     /// Whether this replica is a child without data. Cost: one comparison for any other replica.
     pub(crate) fn is_empty_child(&self) -> bool {
         self.options.is_child && self.network.tail.end() == 0 && self.reader.point().index.0 == 0
@@ -79,14 +78,14 @@ pub(crate) fn seed_index(journal: &Journal, group: GroupId) -> Option<u64> {
 }
 
 /// Whether the log of `group` has a seed and no entry.
-pub(crate) fn is_newborn(journal: &Journal, group: GroupId) -> bool {
+pub(crate) fn has_only_seed(journal: &Journal, group: GroupId) -> bool {
     let last = journal.log_state(group).last;
     last.is_some_and(|last| Some(last.index) == seed_index(journal, group))
 }
 
 /// Campaigns at once, and retries quickly until the first commit. The other replicas restart for
 /// their seeds at about the same time, and openraft would pause after each failure to reach them.
-pub(crate) async fn lead_first(inner: Arc<Inner>) {
+pub(crate) async fn campaign_after_seed(inner: Arc<ReplicaState>) {
     let seed = *inner.progress.applied.borrow();
     // A replica that may have promised a leader not to vote for another must not campaign yet.
     // `elect(true)` starts with a pre-vote, which avoids deposing a leader that was elected while
@@ -95,8 +94,8 @@ pub(crate) async fn lead_first(inner: Arc<Inner>) {
         return;
     }
     let deadline = Deadline::after(inner.options.timings.election_max);
-    // `heard_at_nanos` is 0 until a message of another leader arrives.
-    while !deadline.has_passed() && inner.heard_at_nanos.load(Ordering::Acquire) == 0 {
+    // `leader_contact_nanos` is 0 until a message of another leader arrives.
+    while !deadline.has_passed() && inner.leader_contact_nanos.load(Ordering::Acquire) == 0 {
         sleep(RETRY_PAUSE).await;
         let has_committed = inner.network.tail.last_committed() > seed;
         if has_committed || inner.raft.trigger().reset_backoff([]).await.is_err() {

@@ -12,7 +12,7 @@
 //! The restriction ends when the map has the child, and needs no further entry of the parent.
 //! Committing such an entry could need the very replica that waits for a snapshot.
 //!
-//! A replica's `lineage` is its split history, and names the child of its latest split. `Tail`
+//! A replica's `lineage` is its split history, and names the child of its latest split. `LogTail`
 //! tracks the last appended and committed log indexes; its `splits_end` is an index after which the
 //! log has no `Split`.
 
@@ -26,8 +26,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::Relatives;
 use crate::error::{Error, Result};
 use crate::membership::refused;
-use crate::raft::tail::Tail;
-use crate::replica::Inner;
+use crate::raft::tail::LogTail;
+use crate::replica::ReplicaState;
 
 /// The right to propose one `Split` or membership; it ends when it is dropped.
 pub(crate) type ChangePermit = OwnedSemaphorePermit;
@@ -63,7 +63,7 @@ impl SplitHolds {
     }
 
     /// Whether a snapshot that was taken before this call may be sent.
-    pub(crate) fn allows_snapshot(&self, tail: &Tail) -> bool {
+    pub(crate) fn allows_snapshot(&self, tail: &LogTail) -> bool {
         if self.is_unpublished() {
             // `defect!` is true only if a test enables a seeded bug, in which a snapshot is sent
             // before the split is published.
@@ -78,8 +78,7 @@ impl SplitHolds {
     }
 }
 
-// `Inner` is the state that a replica shares with its tasks.
-impl Inner {
+impl ReplicaState {
     /// Acquires the permit, and waits until every `Split` in the log is applied, even one that an
     /// earlier leader has proposed.
     pub(crate) async fn acquire_change_permit(&self) -> Result<ChangePermit> {

@@ -70,7 +70,7 @@ pub trait Relatives: Send + Sync + 'static {
     fn published_epoch(&self, range: RangeId) -> Option<RangeEpoch>;
 
     /// Whether the node has a child of `parent` with an empty log, whether or not that runs. If it
-    /// has none, [`Relatives::seed`] must succeed at once.
+    /// has none, [`SplitHost::seed`] must succeed at once.
     fn has_empty_child(&self, parent: GroupId) -> bool;
 
     /// Whether the parent of the empty replica `child` runs, and has not passed their split.

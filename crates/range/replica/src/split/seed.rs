@@ -122,7 +122,7 @@ impl Machine {
             };
             waiting.note(&error);
             let is_late = !seeder.is_open.load(Ordering::Acquire) && opening.has_passed();
-            if is_late || !self.health.is_good() {
+            if is_late || !self.health.is_healthy() {
                 return Err(io::Error::other(error));
             }
             let pause = backoff.advance();
@@ -243,7 +243,7 @@ impl Seeding {
 
     /// Makes the `Split` durable in the journal, and everything before it in the engine.
     async fn flush(&self) -> Result<()> {
-        let gate = self.journal.logical_end();
+        let journal_position = self.journal.logical_end();
         self.engine.seal();
         while self.engine.durable_point().index < self.before.index {
             // The node's own workers may have taken the flush.
@@ -253,7 +253,7 @@ impl Seeding {
             };
             self.pool.run(move || job.run()).await.map_err(stopped)?.map_err(Error::Engine)?;
         }
-        while self.journal.durable() < gate {
+        while self.journal.durable() < journal_position {
             sleep(FLUSH_POLL).await;
         }
         Ok(())
@@ -262,15 +262,15 @@ impl Seeding {
 
 impl StagedSeed {
     /// Stops `child` and switches its engine to the seed, unless it has data by then. Whatever the
-    /// result, the caller must pass the heritage to [`Replica::open_child`]. After `Ok` the child's
-    /// data is durable, so the parent need not wait for that.
+    /// result, the caller must pass the returned state to [`Replica::open_child`]. After `Ok` the
+    /// child's data is durable, so the parent need not wait for that.
     pub async fn install(self, child: &Replica) -> (Result<()>, Heritage) {
         stall_point("node stops an empty child").await;
         let inner = &child.inner;
         let (time, campaigns) = (self.time, self.is_parent_leader);
         child.stop().await;
         let switched = self.switch(child).await;
-        let has_heard = inner.heard_at_nanos.load(Ordering::Acquire) != 0;
+        let has_heard = inner.leader_contact_nanos.load(Ordering::Acquire) != 0;
         let may_have_granted_lease =
             has_heard || inner.may_have_granted_lease && !inner.may_campaign();
         let is_seeded = matches!(switched, Ok(true));
@@ -295,9 +295,9 @@ impl StagedSeed {
             }
             forget_entries(child);
         }
-        let (engine, gate) = (inner.engine.clone(), inner.journal.durable());
+        let (engine, journal_position) = (inner.engine.clone(), inner.journal.durable());
         let Self { files, dir, .. } = self;
-        let switch = move || (with_patience(|| engine.switch_to(&files, gate)), dir).0;
+        let switch = move || (with_patience(|| engine.switch_to(&files, journal_position)), dir).0;
         inner.pool.run(switch).await.map_err(stopped)?.map_err(Error::Engine)?;
         holdfast_env::sometimes!(CHILD_SEEDED);
         Ok(true)

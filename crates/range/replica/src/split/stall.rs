@@ -8,7 +8,7 @@ use holdfast_env::lock::Mutex;
 
 use crate::error::Error;
 use crate::replica::Replica;
-use crate::status::BACKLOG_MAX;
+use crate::status::COMMIT_STALL_MAX;
 
 /// The start of the seed in progress, and why it has not finished. Locked, because apply writes it
 /// and any thread reads it.
@@ -45,6 +45,6 @@ impl Replica {
     /// applies nothing meanwhile.
     pub fn stalled_seed(&self) -> Option<String> {
         let (since, reason) = self.inner.progress.seed_wait.0.lock().clone()?;
-        (self.inner.clock.monotonic().saturating_sub(since) > BACKLOG_MAX).then_some(reason)
+        (self.inner.clock.monotonic().saturating_sub(since) > COMMIT_STALL_MAX).then_some(reason)
     }
 }

@@ -11,7 +11,7 @@ use holdfast_env::Clock;
 use holdfast_kv::command::{Condition, DeleteRange, Increment, Put, SessionOpen};
 use holdfast_kv::{Command, Operation, Outcome};
 use holdfast_model::ClientId;
-use holdfast_replica::{BYTES_WORTH, COMMANDS_WORTH, ProposeError, ReadLevel, Role};
+use holdfast_replica::{PIPELINE_BYTES_MIN, PIPELINE_COMMANDS_MIN, ProposeError, ReadLevel, Role};
 use holdfast_runtime::{Deadline, Workers, sleep, spawn, timeout};
 
 use crate::cluster::{Cluster, deadline, put, put_operation, read, refusal};
@@ -265,7 +265,9 @@ async fn what_waits_behind_the_entries_of_a_cut_off_leader_is_soon_refused_defin
 
 #[tokio::test(start_paused = true)]
 async fn a_second_entry_is_sent_meanwhile_only_if_the_first_carries_much() {
-    for (commands, bytes, entries) in [(1, 1, 1), (COMMANDS_WORTH, 1, 2), (1, BYTES_WORTH, 2)] {
+    for (commands, bytes, entries) in
+        [(1, 1, 1), (PIPELINE_COMMANDS_MIN, 1, 2), (1, PIPELINE_BYTES_MIN, 2)]
+    {
         let cluster = Cluster::start(3).await;
         let leader = cluster.leader().await;
         let last = || leader.replica.status().last_log.unwrap().0;

@@ -1,5 +1,4 @@
-//! Write backpressure: decides whether commands that add data (*growth*) are accepted, delayed or
-//! refused.
+//! Write backpressure: decides whether commands that add data are accepted, delayed or refused.
 //!
 //! They are delayed while the storage engine's flushes and compactions fall behind, and refused if
 //! those are far behind, or if the disk or the journal (the node's shared log) is full. Commands
@@ -20,12 +19,12 @@ const PAUSE_MAX: Duration = Duration::from_millis(10);
 
 /// The reason why commands that add data are refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NoGrowth {
+pub(crate) enum WriteStall {
     /// Flushes and compactions are far behind; this is temporary.
-    Overrun,
+    CompactionDebt,
     /// Too much data is waiting to be written to the journal; this ends when the disk has caught
     /// up.
-    Unwritten,
+    JournalBacklog,
     /// The disk or the journal has no space.
     Full,
 }
@@ -33,7 +32,7 @@ pub(crate) enum NoGrowth {
 /// Whether commands that add data are accepted. While they are, the state is sampled once per Raft
 /// log entry and not for each command, because sampling takes the journal's lock, which all ranges
 /// (shards) share.
-pub(crate) struct Growth {
+pub(crate) struct Backpressure {
     sample: Box<Sample>,
     refused: AtomicBool,
     /// The overload found last: the lag of flushes and compactions, in thousandths.
@@ -43,13 +42,13 @@ pub(crate) struct Growth {
     pub(super) is_system: bool,
 }
 
-type Sample = dyn Fn() -> Result<u32, NoGrowth> + Send + Sync;
+type Sample = dyn Fn() -> Result<u32, WriteStall> + Send + Sync;
 
-impl Growth {
+impl Backpressure {
     /// `sample` returns how far flushes and compactions are behind, in thousandths; from
-    /// 1,000 on, growth is refused.
+    /// 1,000 on, commands that add data are refused.
     pub(crate) fn new(
-        sample: impl Fn() -> Result<u32, NoGrowth> + Send + Sync + 'static,
+        sample: impl Fn() -> Result<u32, WriteStall> + Send + Sync + 'static,
     ) -> Arc<Self> {
         Arc::new(Self::with_sample(Box::new(sample), false))
     }
@@ -67,7 +66,7 @@ impl Growth {
     }
 
     /// Returns the last sampled overload in thousandths; after a refusal, samples again.
-    pub(super) fn check(&self) -> Result<u32, NoGrowth> {
+    pub(super) fn check(&self) -> Result<u32, WriteStall> {
         if self.refused.load(Ordering::Relaxed) {
             self.resample()
         } else {
@@ -77,12 +76,12 @@ impl Growth {
 
     /// Whether the disk or the journal has no space now.
     pub(super) fn is_full(&self) -> bool {
-        (self.sample)() == Err(NoGrowth::Full)
+        (self.sample)() == Err(WriteStall::Full)
     }
 
-    pub(super) fn resample(&self) -> Result<u32, NoGrowth> {
+    pub(super) fn resample(&self) -> Result<u32, WriteStall> {
         let found = (self.sample)().and_then(|overload| match overload {
-            OVERLOAD_MILLI.. => Err(NoGrowth::Overrun),
+            OVERLOAD_MILLI.. => Err(WriteStall::CompactionDebt),
             less => Ok(less),
         });
         self.refused.store(found.is_err(), Ordering::Relaxed);
@@ -164,38 +163,38 @@ mod tests {
         let full = Arc::new(AtomicBool::new(false));
         let disk = full.clone();
         let sample = move || match disk.load(Ordering::Relaxed) {
-            true => Err(NoGrowth::Full),
+            true => Err(WriteStall::Full),
             false => Ok(0),
         };
-        let growth = Growth::new(sample);
+        let backpressure = Backpressure::new(sample);
         full.store(true, Ordering::Relaxed);
-        assert_eq!(growth.check(), Ok(0), "it was not looked up since");
-        assert_eq!(growth.resample(), Err(NoGrowth::Full));
-        assert_eq!(growth.check(), Err(NoGrowth::Full));
+        assert_eq!(backpressure.check(), Ok(0), "it was not looked up since");
+        assert_eq!(backpressure.resample(), Err(WriteStall::Full));
+        assert_eq!(backpressure.check(), Err(WriteStall::Full));
         full.store(false, Ordering::Relaxed);
-        assert_eq!(growth.check(), Ok(0));
+        assert_eq!(backpressure.check(), Ok(0));
     }
 
     #[test]
     fn writers_slow_down_evenly_before_they_are_refused() {
         let overload = Arc::new(AtomicU32::new(0));
         let engine = overload.clone();
-        let growth = Growth::new(move || Ok(engine.load(Ordering::Relaxed)));
+        let backpressure = Backpressure::new(move || Ok(engine.load(Ordering::Relaxed)));
         let mut pauses = Vec::new();
         for milli in (0..1_000).step_by(100) {
             overload.store(milli, Ordering::Relaxed);
-            let _ = growth.resample();
-            pauses.push(pause(growth.check().unwrap()));
+            let _ = backpressure.resample();
+            pauses.push(pause(backpressure.check().unwrap()));
         }
         assert_eq!(pauses[0], Duration::ZERO);
         assert!(pauses.is_sorted() && pauses[1] > Duration::ZERO && pauses[9] < PAUSE_MAX);
         let steps = pauses.windows(2).map(|pair| pair[1] - pair[0]);
         assert!(steps.max().unwrap() <= PAUSE_MAX / 5, "no step is a cliff: {pauses:?}");
         overload.store(1_000, Ordering::Relaxed);
-        assert_eq!(growth.resample(), Err(NoGrowth::Overrun));
-        assert_eq!(growth.check(), Err(NoGrowth::Overrun));
+        assert_eq!(backpressure.resample(), Err(WriteStall::CompactionDebt));
+        assert_eq!(backpressure.check(), Err(WriteStall::CompactionDebt));
         overload.store(500, Ordering::Relaxed);
-        assert_eq!(growth.check(), Ok(500), "a refusal is looked at again");
+        assert_eq!(backpressure.check(), Ok(500), "a refusal is looked at again");
     }
 
     #[test]

@@ -7,19 +7,19 @@ use holdfast_env::lock::Mutex;
 
 /// The last progress of a replica.
 #[derive(Debug, Default)]
-pub(crate) struct Standstill(Mutex<Seen>);
+pub(crate) struct ApplyStall(Mutex<LastProgress>);
 
 #[derive(Debug, Default)]
-struct Seen {
+struct LastProgress {
     applied: Option<u64>,
     /// The time at which the replica last applied something, or had nothing to apply.
     at: Duration,
 }
 
-impl Standstill {
+impl ApplyStall {
     /// Returns for how long the replica has applied nothing although there is something to apply,
     /// as far as earlier calls have seen it.
-    pub(crate) fn lasts(
+    pub(crate) fn stalled_for(
         &self,
         applied: Option<u64>,
         committed: Option<u64>,
@@ -27,7 +27,7 @@ impl Standstill {
     ) -> Duration {
         let mut seen = self.0.lock();
         if applied >= committed || applied != seen.applied {
-            *seen = Seen { applied, at: now };
+            *seen = LastProgress { applied, at: now };
         }
         now.saturating_sub(seen.at)
     }
@@ -39,10 +39,10 @@ mod tests {
 
     #[test]
     fn only_a_replica_that_is_behind_and_does_not_get_on_stands_still() {
-        let standstill = Standstill::default();
+        let apply_stall = ApplyStall::default();
         let seconds = |applied, committed, at| {
             let now = Duration::from_secs(at);
-            standstill.lasts(Some(applied), Some(committed), now).as_secs()
+            apply_stall.stalled_for(Some(applied), Some(committed), now).as_secs()
         };
         assert_eq!(seconds(5, 5, 10), 0, "there is nothing to apply");
         assert_eq!(seconds(5, 9, 12), 2);
