@@ -8,7 +8,7 @@
 //!
 //! A move must meet three conditions:
 //! 1. By one of these measures, the donor is well above its share and the recipient well below.
-//! 2. It lowers one score that combines all measures (`Loads::change`). So no sequence of moves
+//! 2. It lowers one score that combines all measures (`NodeLoads::change`). So no sequence of moves
 //!    returns to an earlier placement, and the measures cannot undo each other's moves.
 //! 3. It does not *harm* the range: it neither puts more pairs of its voters into the same zone
 //!    (failure domain), nor lowers its fault tolerance.
@@ -19,14 +19,13 @@
 //! * The range is a *half*, the result of a split. Ranges split until a node's share consists of
 //!   several, precisely so that loads can be more even.
 //!
-//! A `Load` describes one node. `range.copy` is a range's Raft membership as recorded in the
-//! cluster's metadata, and `range.retired` lists its damaged replicas.
+//! `range.retired` lists the damaged replicas of a range.
 
 use std::collections::BTreeMap;
 
 use holdfast_model::{KeyspaceId, NodeId, RangeId, ReplicaId};
 
-use crate::loads::{Load, Loads, SNAPSHOTS_MAX, sum};
+use crate::loads::{NodeLoad, NodeLoads, SNAPSHOTS_MAX, sum};
 use crate::plan::Planner;
 use crate::{Cause, Range, Reason};
 
@@ -91,8 +90,8 @@ impl<'a> Movable<'a> {
     fn for_zone_of(
         &mut self,
         planner: &Planner<'_>,
-        donor: &Load,
-        recipient: &Load,
+        donor: &NodeLoad,
+        recipient: &NodeLoad,
     ) -> &[MovableReplica<'a>] {
         let held = self.by_node.get(&donor.id).into_iter().flatten();
         self.to_zone.entry((donor.id, recipient.zone)).or_insert_with(|| {
@@ -157,13 +156,14 @@ impl Planner<'_> {
 
 /// Returns the nodes that accept replicas, ordered by the measure in which each is fullest. Leaves
 /// out those that are still replacing another node at the same address.
-fn emptiest_first(loads: &Loads) -> Vec<&Load> {
-    let fullness = |load: &Load| {
+fn emptiest_first(loads: &NodeLoads) -> Vec<&NodeLoad> {
+    let fullness = |load: &NodeLoad| {
         let ratios = loads.held_and_share(load).map(|(held, share)| held / share);
         ratios.into_iter().fold(0.0, f64::max)
     };
-    let recipients = loads.nodes.iter().filter(|load| load.takes_replicas && load.is_settled());
-    let mut nodes: Vec<(f64, &Load)> = recipients.map(|load| (fullness(load), load)).collect();
+    let recipients =
+        loads.nodes.iter().filter(|load| load.takes_replicas && load.has_no_predecessor());
+    let mut nodes: Vec<(f64, &NodeLoad)> = recipients.map(|load| (fullness(load), load)).collect();
     nodes.sort_by(|a, b| a.0.total_cmp(&b.0));
     nodes.into_iter().map(|(_, load)| load).collect()
 }
@@ -172,7 +172,7 @@ fn emptiest_first(loads: &Loads) -> Vec<&Load> {
 /// keyspaces for which it finds none.
 fn next_spreading<'a>(
     planner: &Planner<'_>,
-    nodes: &[&Load],
+    nodes: &[&NodeLoad],
     keyspaces: &mut Vec<KeyspaceId>,
     movable: &mut Movable<'a>,
 ) -> Option<(MovableReplica<'a>, NodeId)> {
@@ -194,7 +194,7 @@ fn next_spreading<'a>(
 /// Returns the replica to move next to even out the totals, and its new node.
 fn next_move<'a>(
     planner: &Planner<'_>,
-    nodes: &[&Load],
+    nodes: &[&NodeLoad],
     movable: &mut Movable<'a>,
 ) -> Option<(MovableReplica<'a>, NodeId)> {
     let loads = &planner.loads;
@@ -228,7 +228,7 @@ fn next_move<'a>(
 
 /// Returns the maximum request rate that one move may shift from a donor to a recipient, if the two
 /// are imbalanced enough.
-fn rate_to_shed(loads: &Loads, donor: &Load, recipient: &Load) -> Option<f64> {
+fn rate_to_shed(loads: &NodeLoads, donor: &NodeLoad, recipient: &NodeLoad) -> Option<f64> {
     let [.., (donor_load, donor_share)] = loads.held_and_share(donor);
     let [.., (recipient_load, recipient_share)] = loads.held_and_share(recipient);
     let is_uneven = donor_load > HIGH * donor_share && recipient_load < LOW * recipient_share;
@@ -242,9 +242,9 @@ fn is_worth_shedding(range: &Range, rate_max: f64) -> bool {
 }
 
 /// Returns whether a donor and a recipient are imbalanced enough, by number and by bytes.
-fn uneven(loads: &Loads, donor: &Load, recipient: &Load) -> [bool; 2] {
+fn uneven(loads: &NodeLoads, donor: &NodeLoad, recipient: &NodeLoad) -> [bool; 2] {
     let has_joined = recipient.has_joined;
-    let high = HIGH * donor.zone_burden;
+    let high = HIGH * donor.zone_load_factor;
     let are_compared = donor.weight_was_changed || recipient.weight_was_changed;
     let donor = loads.held_and_share(donor);
     let recipient = loads.held_and_share(recipient);
@@ -269,9 +269,9 @@ fn uneven(loads: &Loads, donor: &Load, recipient: &Load) -> [bool; 2] {
 
 /// Returns the same for the halves of splits, given whether they are `uneven` for all ranges.
 fn uneven_for_halves(
-    loads: &Loads,
-    donor: &Load,
-    recipient: &Load,
+    loads: &NodeLoads,
+    donor: &NodeLoad,
+    recipient: &NodeLoad,
     uneven: [bool; 2],
 ) -> [bool; 2] {
     let (donor, recipient) = (loads.held_and_share(donor), loads.held_and_share(recipient));
@@ -288,10 +288,10 @@ fn uneven_for_halves(
 /// Returns the one of `donor`'s replicas `ranges` whose move to `recipient` lowers the combined
 /// imbalance most, if any does. It must also be one that `helps` with the uneven measure.
 fn best<'a>(
-    loads: &Loads,
+    loads: &NodeLoads,
     ranges: &[MovableReplica<'a>],
-    donor: &Load,
-    recipient: &Load,
+    donor: &NodeLoad,
+    recipient: &NodeLoad,
     helps: &dyn Fn(&Range) -> bool,
 ) -> Option<MovableReplica<'a>> {
     let change = |range| loads.change(donor, range, -1.0) + loads.change(recipient, range, 1.0);

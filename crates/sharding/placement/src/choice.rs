@@ -3,17 +3,13 @@
 //! Failure zones come first: only nodes in the zones with the fewest replicas of the range are
 //! candidates. Among those, the node whose load suffers least is chosen.
 //!
-//! A `Load` describes one node: its zone, free disk space and share of the replicas. It `syncs` if
-//! it responds and its logs advance, and `is_ready` if it can also receive a snapshot now. A
-//! range's `copy` is its last published membership.
-//!
-//! A node `takes_replicas` if it may hold more, now or soon. A range `occupies` a node that has a
-//! replica of it, is about to, or has yet to destroy one. `staying` lists the nodes that keep
-//! theirs.
+//! A `NodeLoad` describes one node: its zone, free disk space and share of the replicas. The node
+//! `takes_replicas` if it may hold more, now or soon, and `is_ready` if it can receive a snapshot
+//! now. A range `occupies` a node that has a replica of it, is about to, or has yet to destroy one.
 
 use holdfast_model::{NodeId, RangeId};
 
-use crate::loads::{Load, Loads};
+use crate::loads::{NodeLoad, NodeLoads};
 use crate::{Range, Reason};
 
 /// Returns the nodes that could accept a new replica of `range` sooner or later, if its other
@@ -24,14 +20,14 @@ use crate::{Range, Reason};
 /// The reason why there is none: too few nodes, or no disk space. Waiting helps only with
 /// [`Reason::CleaningUp`], where a node has yet to destroy an old replica of the range.
 pub(crate) fn candidates<'a>(
-    loads: &'a Loads,
+    loads: &'a NodeLoads,
     range: &Range,
     staying: &[NodeId],
-    may_take: fn(&Load) -> bool,
-) -> Result<Vec<&'a Load>, Reason> {
+    may_take: fn(&NodeLoad) -> bool,
+) -> Result<Vec<&'a NodeLoad>, Reason> {
     let recipients = loads.nodes.iter().filter(|load| load.takes_replicas && may_take(load));
-    let is_free = |load: &&Load| !staying.contains(&load.id) && !range.occupies(load.id);
-    let mut found: Vec<&Load> = recipients.filter(is_free).collect();
+    let is_free = |load: &&NodeLoad| !staying.contains(&load.id) && !range.occupies(load.id);
+    let mut found: Vec<&NodeLoad> = recipients.filter(is_free).collect();
     if found.is_empty() {
         return Err(shortage(loads, range, staying));
     }
@@ -43,12 +39,12 @@ pub(crate) fn candidates<'a>(
 }
 
 /// The filter of [`candidates`] that accepts every node.
-pub(crate) fn any_node(_: &Load) -> bool {
+pub(crate) fn any_node(_: &NodeLoad) -> bool {
     true
 }
 
 /// Returns why no node is free for one more replica of `range`.
-fn shortage(loads: &Loads, range: &Range, staying: &[NodeId]) -> Reason {
+fn shortage(loads: &NodeLoads, range: &Range, staying: &[NodeId]) -> Reason {
     let recipients = || loads.nodes.iter().filter(|load| load.takes_replicas);
     let mut others = recipients().filter(|load| !staying.contains(&load.id)).peekable();
     if others.peek().is_none() {
@@ -56,7 +52,7 @@ fn shortage(loads: &Loads, range: &Range, staying: &[NodeId]) -> Reason {
         return Reason::TooFewNodes { replicas, nodes: recipients().count() };
     }
     // A node that has no member of the range still has to destroy an old replica of it.
-    let has_member = |load: &Load| range.copy.members.values().any(|node| *node == load.id);
+    let has_member = |load: &NodeLoad| range.copy.members.values().any(|node| *node == load.id);
     if others.all(has_member) { Reason::NoOtherNode } else { Reason::CleaningUp }
 }
 
@@ -64,18 +60,18 @@ fn shortage(loads: &Loads, range: &Range, staying: &[NodeId]) -> Reason {
 ///
 /// # Errors
 /// As [`candidates`]. [`Reason::Queued`] if the best candidates are busy, and
-/// [`Reason::TargetIsSilent`] if they are unreachable.
+/// [`Reason::TargetIsUnreachable`] if they are unreachable.
 pub(crate) fn choose(
-    loads: &Loads,
+    loads: &NodeLoads,
     id: RangeId,
     range: &Range,
     staying: &[NodeId],
-    may_take: fn(&Load) -> bool,
+    may_take: fn(&NodeLoad) -> bool,
 ) -> Result<NodeId, Reason> {
     let candidates = candidates(loads, range, staying, may_take)?;
-    let is_any_reachable = candidates.iter().any(|load| load.syncs);
-    let silent = candidates.first().filter(|_| !is_any_reachable);
-    let obstacle = silent.map_or(Reason::Queued, |load| Reason::TargetIsSilent(load.id));
+    let is_any_reachable = candidates.iter().any(|load| load.is_replicating);
+    let unreachable = candidates.first().filter(|_| !is_any_reachable);
+    let obstacle = unreachable.map_or(Reason::Queued, |load| Reason::TargetIsUnreachable(load.id));
     let ready = candidates.into_iter().filter(|load| load.is_ready());
     least_loaded(loads, id, range, ready).ok_or(obstacle)
 }
@@ -85,13 +81,13 @@ pub(crate) fn choose(
 /// Ties are broken differently for each range. The ranges of a node thus have their other replicas
 /// all over the cluster, and many nodes help to replace it.
 pub(crate) fn least_loaded<'a>(
-    loads: &Loads,
+    loads: &NodeLoads,
     id: RangeId,
     range: &Range,
-    nodes: impl Iterator<Item = &'a Load>,
+    nodes: impl Iterator<Item = &'a NodeLoad>,
 ) -> Option<NodeId> {
     // `change` is the effect on the cluster's imbalance if the node gains (1.0) the replica.
-    let key = |load: &Load| (loads.change(load, range, 1.0), preference(id, load.id));
+    let key = |load: &NodeLoad| (loads.change(load, range, 1.0), preference(id, load.id));
     let keyed = nodes.map(|load| (key(load), load.id));
     let least = keyed.min_by(|((a, x), _), ((b, y), _)| a.total_cmp(b).then(x.cmp(y)));
     least.map(|(_, node)| node)

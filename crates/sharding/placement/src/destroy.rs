@@ -77,7 +77,7 @@ pub fn may_create(
     removed: Option<ReplicaId>,
 ) -> Result<(), Refusal> {
     // `is_enforced` is true unless a test disables the rule.
-    if removed.is_some_and(|removed| replica <= removed) && is_enforced(Rule::NotedIds) {
+    if removed.is_some_and(|removed| replica <= removed) && is_enforced(Rule::RemovedIds) {
         return Err(Refusal::Removed);
     }
     match present {

@@ -63,11 +63,11 @@ pub enum Doubt {
     /// Most replicas do not agree with each other.
     NoMajority,
     /// Not all members responded.
-    Silence,
+    Unreachable,
     /// Their binaries have different versions.
-    Versions,
+    MixedVersions,
     /// The replicas that agree may be copies of each other.
-    Copies,
+    PossibleCopies,
     /// The range gets or loses replicas.
     Moving,
     /// Another replica was replaced for this reason within a day.
@@ -78,9 +78,9 @@ impl fmt::Display for Doubt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::NoMajority => "no majority of the replicas agrees",
-            Self::Silence => "not all replicas answered",
-            Self::Versions => "the nodes run different versions",
-            Self::Copies => "those that agree may be copies of each other",
+            Self::Unreachable => "not all replicas answered",
+            Self::MixedVersions => "the nodes run different versions",
+            Self::PossibleCopies => "those that agree may be copies of each other",
             Self::Moving => "the range is moving",
             Self::Spent => "another one was replaced within a day",
         })
@@ -112,17 +112,17 @@ pub fn judge(comparison: &Comparison<'_>) -> Judgement {
     }
     let all: BTreeSet<ReplicaId> = contents.keys().copied().collect();
     let replicas = if is_majority { &all - &agreeing } else { all };
-    let doubt = doubt(comparison, &agreeing, is_majority, versions.len() == 1);
-    let remedy = match (doubt, replicas.first()) {
+    let blocker = blocker(comparison, &agreeing, is_majority, versions.len() == 1);
+    let remedy = match (blocker, replicas.first()) {
         (None, Some(replica)) => Ok(*replica),
-        (doubt, _) => Err(doubt.unwrap_or(Doubt::NoMajority)),
+        (blocker, _) => Err(blocker.unwrap_or(Doubt::NoMajority)),
     };
     let model = agreeing.first().copied().filter(|_| is_majority);
     Judgement::Different { replicas, model, remedy }
 }
 
 /// Returns the reason to replace no replica, if there is one.
-fn doubt(
+fn blocker(
     comparison: &Comparison<'_>,
     agreeing: &BTreeSet<ReplicaId>,
     is_majority: bool,
@@ -134,15 +134,15 @@ fn doubt(
         lineage.is_some() && lineage == agreed.get(id).copied()
     };
     if members.iter().any(|id| !contents.contains_key(id)) {
-        Some(Doubt::Silence)
+        Some(Doubt::Unreachable)
     } else if !is_same_version {
-        Some(Doubt::Versions)
+        Some(Doubt::MixedVersions)
     } else if !is_majority {
         Some(Doubt::NoMajority)
     } else if is_moving {
         Some(Doubt::Moving)
     } else if !agreeing.iter().all(has_kept_its_data) {
-        Some(Doubt::Copies)
+        Some(Doubt::PossibleCopies)
     } else {
         is_spent.then_some(Doubt::Spent)
     }
@@ -188,15 +188,15 @@ mod tests {
     fn a_minority_is_replaced_and_only_if_nothing_speaks_against_it() {
         let one = || contents(&[5, 6, 5]);
         assert_eq!(judged(one(), |_, _| {}, false, false), different(&[2], 1, Ok(2)));
-        let refused = |doubt| different(&[2], 1, Err(doubt));
+        let refused = |blocker| different(&[2], 1, Err(blocker));
         assert_eq!(judged(one(), |_, _| {}, true, false), refused(Doubt::Moving));
         assert_eq!(judged(one(), |_, _| {}, false, true), refused(Doubt::Spent));
         let unknown = judged(one(), |_, agreed| agreed.clear(), false, false);
-        assert_eq!(unknown, refused(Doubt::Copies));
+        assert_eq!(unknown, refused(Doubt::PossibleCopies));
         let copied = |contents: &mut BTreeMap<ReplicaId, Content>, _: &mut BTreeMap<_, _>| {
             contents.get_mut(&ReplicaId(3)).unwrap().lineage = 9;
         };
-        assert_eq!(judged(one(), copied, false, false), refused(Doubt::Copies));
+        assert_eq!(judged(one(), copied, false, false), refused(Doubt::PossibleCopies));
         // The lineage of the replica that differs does not matter.
         let replaced = |contents: &mut BTreeMap<ReplicaId, Content>, _: &mut BTreeMap<_, _>| {
             contents.get_mut(&ReplicaId(2)).unwrap().lineage = 9;
@@ -222,13 +222,13 @@ mod tests {
         };
         assert_eq!(judged(contents(&[5, 5, 5]), silent, false, false), Judgement::Incomplete);
         let alone = judged(contents(&[5, 6, 5]), silent, false, false);
-        assert_eq!(alone, different(&[1, 2], 0, Err(Doubt::Silence)));
+        assert_eq!(alone, different(&[1, 2], 0, Err(Doubt::Unreachable)));
         let newer = |contents: &mut BTreeMap<ReplicaId, Content>, _: &mut BTreeMap<_, _>| {
             contents.get_mut(&ReplicaId(2)).unwrap().version = "2".into();
         };
         assert_eq!(judged(contents(&[5, 5, 5]), newer, false, false), Judgement::Equal);
         assert_eq!(judged(contents(&[5, 6, 5]), newer, false, false), Judgement::Incomparable);
         let proven = judged(contents(&[5, 5, 6]), newer, false, false);
-        assert_eq!(proven, different(&[3], 1, Err(Doubt::Versions)));
+        assert_eq!(proven, different(&[3], 1, Err(Doubt::MixedVersions)));
     }
 }

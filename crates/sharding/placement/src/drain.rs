@@ -5,9 +5,8 @@
 //! the *margin* of a range (shard): the voters and zones that it can lose without losing its
 //! quorum.
 //!
-//! A range's `copy` is its membership as published in the cluster's metadata. Its `records` are its
-//! planned move and its replicas; a replica's record is *active* until it is marked as removed. A
-//! `Load` describes a node for the planner. The `ClusterView` has all nodes and ranges.
+//! A range's `records` in the cluster's metadata are its planned move and its replicas. A replica's
+//! record is *active* until it is marked as removed.
 
 use std::fmt;
 
@@ -15,10 +14,10 @@ use holdfast_env::defect;
 use holdfast_model::{NodeId, RangeId, ReplicaId};
 
 use crate::choice::{any_node, candidates, least_loaded};
-use crate::loads::Load;
+use crate::loads::NodeLoad;
 use crate::need::surplus;
 use crate::plan::Planner;
-use crate::shortage::{explained, joining};
+use crate::shortage::{joining, refine_reason};
 use crate::{ClusterView, NodeState, Range, Reason};
 
 /// The reason why a node cannot leave. Its text names the remedy.
@@ -82,8 +81,9 @@ pub fn can_drain(view: &ClusterView, node: NodeId) -> Result<(), CannotLeave> {
             continue;
         }
         if let Err(reason) = find_target(&mut planner, *id, range, *replica) {
-            // If the remedy is another node, `explained` names one that is joining or has failed.
-            return Err(match explained(&after, range, reason) {
+            // If the remedy is another node, `refine_reason` names one that is joining or has
+            // failed.
+            return Err(match refine_reason(&after, range, reason) {
                 Reason::NodeIsJoining(node) => CannotLeave::Joining(node),
                 reason => CannotLeave::Range { range: *id, reason },
             });
@@ -106,14 +106,14 @@ fn find_target(
         return Ok(());
     }
     let staying = range.nodes_without(&[replica]);
-    let target = |may_take: fn(&Load) -> bool| -> Result<NodeId, Reason> {
+    let target = |may_take: fn(&NodeLoad) -> bool| -> Result<NodeId, Reason> {
         let found = candidates(&planner.loads, range, &staying, may_take)?.into_iter();
         let found = found.filter(|load| planner.keeps_margin(id, range, &[replica], &[load.id]));
         least_loaded(&planner.loads, id, range, found)
             .ok_or_else(|| planner.margin_obstacle(range, &staying))
     };
     // Prefer nodes that have not just taken over another member's address with an empty disk.
-    match target(Load::is_settled).or_else(|_| target(any_node)) {
+    match target(NodeLoad::has_no_predecessor).or_else(|_| target(any_node)) {
         Ok(to) => planner.loads.add(to, range),
         // The remains of an earlier move are being removed, which is only a temporary obstacle.
         Err(Reason::CleaningUp) => {}
@@ -123,7 +123,7 @@ fn find_target(
 }
 
 /// Whether `node`, which is being drained, can be removed permanently. In the cluster's metadata,
-/// neither an active replica record nor a range's copy of its membership may list it. The copies
+/// neither an active replica record nor a range's published membership may list it. The memberships
 /// alone would not do, since one may be outdated and lack a replica that votes.
 pub fn can_remove(view: &ClusterView, node: NodeId) -> bool {
     let is_draining = view.nodes.get(&node).is_some_and(|node| node.state == NodeState::Draining);

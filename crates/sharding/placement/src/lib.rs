@@ -26,10 +26,10 @@
 //!
 //! Owns: the steps of a range's leader ([`step()`]), the planning of moves ([`plan_moves()`]), the
 //! evidence for destroying a replica ([`destroy()`], [`may_create`]), the initial nodes of new
-//! ranges ([`homes()`]), manual moves ([`manual_move()`]), which nodes can leave ([`can_drain`],
-//! [`can_remove`]), the verdict on diverged replicas ([`judge()`]), the steps after a lost majority
-//! ([`recovery`]), the ranges that split ([`split`]), the request rates for balancing
-//! ([`Traffic`]), and the reasons why something has to wait ([`Reason`]).
+//! ranges ([`initial_nodes()`]), manual moves ([`manual_move()`]), which nodes can leave
+//! ([`can_drain`], [`can_remove`]), the verdict on diverged replicas ([`judge()`]), the steps after
+//! a lost majority ([`recovery`]), the ranges that split ([`split`]), the request rates for
+//! balancing ([`Traffic`]), and the reasons why something has to wait ([`Reason`]).
 //! Must never know: async, files, sockets, openraft, protobuf; it reads no clock.
 //! Invariants:
 //! * A replica joins the membership once, at the position that it was planned on. Evidence against
@@ -48,7 +48,8 @@ mod divergence;
 mod drain;
 #[cfg(test)]
 mod explorer;
-mod homes;
+mod initial_placement;
+mod liveness;
 mod loads;
 mod manual;
 mod margin;
@@ -60,7 +61,6 @@ pub mod recovery;
 mod review;
 mod rule;
 mod shortage;
-mod silence;
 pub mod split;
 mod spread;
 mod step;
@@ -71,7 +71,7 @@ mod vote;
 pub use destroy::{Refusal, Verdict, destroy, may_create};
 pub use divergence::{Comparison, Content, Doubt, Judgement, judge};
 pub use drain::{CannotLeave, can_drain, can_remove};
-pub use homes::homes;
+pub use initial_placement::homes;
 pub use loads::disk_space_needed;
 pub use manual::{CannotMove, manual_move};
 pub use plan::{Decision, Plan, plan_moves};

@@ -6,10 +6,10 @@
 //!
 //! The imbalance of a measure is the sum of load² ÷ share over all nodes. For example, two nodes
 //! have equal shares, and 6 and 2 replicas. Moving one replica lowers the squares from 36 + 4 to 25
-//! + 9, so it is an improvement. [`Loads::change`] adds up such changes of all measures.
+//! + 9, so it is an improvement. [`NodeLoads::change`] adds up such changes of all measures.
 //!
-//! `ClusterView` is the planner's input. There, a range (shard) has a `copy` of the Raft membership
-//! that its leader last reported, and `records` with its planned move: the replicas to `add` and to
+//! `ClusterView` is the planner's input. There, a range (shard) has the Raft `membership` that its
+//! leader last published, and `records` with its planned move: the replicas to `add` and to
 //! `remove`. A node has `SNAPSHOTS_MAX` *slots* for the Raft snapshots that fill new replicas, in
 //! each direction.
 
@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use holdfast_model::{KeyspaceId, NodeId, ReplicaId};
 use holdfast_ring::{REPLICA, Zone, zone_shares};
 
-use crate::spread::Spread;
+use crate::spread::KeyspaceSpread;
 use crate::{ClusterView, Range};
 
 /// Snapshots that a node may receive at once, and that it may send.
@@ -33,9 +33,9 @@ const RATE_MIN: f64 = 2_000.0;
 
 /// The load of one node.
 #[derive(Clone, Debug)]
-pub(crate) struct Load {
+pub(crate) struct NodeLoad {
     pub id: NodeId,
-    /// Its index in [`Loads::nodes`].
+    /// Its index in [`NodeLoads::nodes`].
     pub index: usize,
     /// The index of its zone's name among the sorted names.
     pub zone: usize,
@@ -44,7 +44,7 @@ pub(crate) struct Load {
     /// Whether it is active and not leaving, even if it cannot accept replicas now.
     pub stays: bool,
     /// Whether it responds and its logs advance.
-    pub syncs: bool,
+    pub is_replicating: bool,
     /// The member whose address it took over with an empty disk, until that member is removed.
     pub predecessor: Option<NodeId>,
     /// Whether it joined after the bootstrap of the cluster.
@@ -54,7 +54,7 @@ pub(crate) struct Load {
     pub share: f64,
     /// The factor by which its load must exceed its share; at least 1. Replicas are spread evenly
     /// over the zones, so each node of a small zone has to hold more.
-    pub zone_burden: f64,
+    pub zone_load_factor: f64,
     /// Its current load.
     held: Amounts,
     /// Free disk space that no planned move has reserved, bytes.
@@ -66,8 +66,8 @@ pub(crate) struct Load {
 
 /// The loads of all nodes, by id.
 #[derive(Clone, Debug)]
-pub(crate) struct Loads {
-    pub nodes: Vec<Load>,
+pub(crate) struct NodeLoads {
+    pub nodes: Vec<NodeLoad>,
     /// The number of zones to spread over: those with a node that accepts replicas. While some of
     /// these nodes have a zone and others none, it is 1, because each is about to get its own in a
     /// rolling restart.
@@ -76,13 +76,13 @@ pub(crate) struct Loads {
     /// The number and bytes of the average replica, weighted by bytes. Empty ranges do not count.
     pub average_replica: [f64; 2],
     /// The keyspaces that have several ranges.
-    pub keyspaces: BTreeMap<KeyspaceId, Spread>,
+    pub keyspaces: BTreeMap<KeyspaceId, KeyspaceSpread>,
 }
 
 /// The measures of a load: the number of replicas, their bytes, and their requests per second.
 pub(crate) type Amounts = [f64; 3];
 
-impl Loads {
+impl NodeLoads {
     pub fn new(view: &ClusterView) -> Self {
         let mut names: Vec<&str> = view.nodes.values().map(|node| node.zone.as_str()).collect();
         names.sort_unstable();
@@ -92,24 +92,24 @@ impl Loads {
         let weights: f64 = view.nodes.values().map(weight).sum();
         let parts = zone_fractions(view);
         let part = |node: &crate::Node| parts.get(node.zone.as_str()).copied().unwrap_or(1.0);
-        let load = |(index, (id, node)): (usize, (&NodeId, &crate::Node))| Load {
+        let load = |(index, (id, node)): (usize, (&NodeId, &crate::Node))| NodeLoad {
             id: *id,
             index,
             zone: names.partition_point(|name| *name < node.zone.as_str()),
             takes_replicas: takes(node),
             stays: node.stays(),
-            syncs: node.syncs(),
+            is_replicating: node.is_replicating(),
             predecessor: node.predecessor,
             has_joined: node.has_joined,
             weight_was_changed: node.weight_changed_at.is_some(),
             share: weight(node) / weights.max(1.0) * part(node).min(1.0),
-            zone_burden: part(node).max(1.0),
+            zone_load_factor: part(node).max(1.0),
             held: [0.0; 3],
             free_bytes: node.room_bytes,
             incoming: 0,
             outgoing: 0,
         };
-        let nodes: Vec<Load> = view.nodes.iter().enumerate().map(load).collect();
+        let nodes: Vec<NodeLoad> = view.nodes.iter().enumerate().map(load).collect();
         let zones = parts.len();
         let sizes = || view.ranges.values().map(|range| amounts(range)[1]);
         let squares: f64 = sizes().map(|size| size * size).sum();
@@ -118,7 +118,7 @@ impl Loads {
         let mut loads = Self { nodes, zones, total: [0.0; 3], average_replica, keyspaces };
         view.ranges.values().for_each(|range| loads.count(view, range));
         let empty = Range::default();
-        // `unfounded` lists the nodes of each new range that has had no leader yet.
+        // `unbootstrapped` lists the nodes of each new range that has had no leader yet.
         for node in view.unfounded.iter().flatten() {
             loads.total = sum(loads.total, amounts(&empty));
             loads.account(*node, &empty, 1.0);
@@ -190,18 +190,18 @@ impl Loads {
         self.account(node, range, -1.0);
     }
 
-    pub fn get(&self, node: NodeId) -> Option<&Load> {
+    pub fn get(&self, node: NodeId) -> Option<&NodeLoad> {
         let index = self.nodes.binary_search_by_key(&node, |load| load.id).ok()?;
         self.nodes.get(index)
     }
 
-    fn get_mut(&mut self, node: NodeId) -> Option<&mut Load> {
+    fn get_mut(&mut self, node: NodeId) -> Option<&mut NodeLoad> {
         let index = self.nodes.binary_search_by_key(&node, |load| load.id).ok()?;
         self.nodes.get_mut(index)
     }
 
     /// Returns the amounts that the node holds, and those that it should.
-    pub fn held_and_share(&self, load: &Load) -> [(f64, f64); 3] {
+    pub fn held_and_share(&self, load: &NodeLoad) -> [(f64, f64); 3] {
         from_fn(|measure| (load.held[measure], self.total[measure] * load.share))
     }
 
@@ -210,7 +210,7 @@ impl Loads {
     ///
     /// A measure is the sum of load² ÷ share over all nodes, relative to the total. It is smallest
     /// when every node carries exactly its share.
-    pub fn changes(&self, load: &Load, range: &Range, sign: f64) -> Amounts {
+    pub fn changes(&self, load: &NodeLoad, range: &Range, sign: f64) -> Amounts {
         let part = |(held, share): (f64, f64), change: f64, total: f64| {
             (2.0 * held * change + change * change) / (share * total).max(f64::MIN_POSITIVE)
         };
@@ -225,7 +225,7 @@ impl Loads {
     /// The penalty is the gain of moving an average replica of the keyspace between nodes that are
     /// a whole share apart by number, and a quarter of one by bytes. So spreading a keyspace may
     /// make the totals somewhat uneven, which other keyspaces then make up for.
-    pub fn change(&self, load: &Load, range: &Range, sign: f64) -> f64 {
+    pub fn change(&self, load: &NodeLoad, range: &Range, sign: f64) -> f64 {
         let spread = range.keyspace.and_then(|id| self.keyspaces.get(&id));
         let penalty = spread.map_or(0.0, |spread| {
             let each = 2.0 / self.total[0] + 0.5 * spread.range_bytes / self.total[1];
@@ -236,7 +236,7 @@ impl Loads {
 }
 
 /// Returns the keyspaces that have several ranges, with no replica counted on any node.
-fn keyspaces(view: &ClusterView) -> BTreeMap<KeyspaceId, Spread> {
+fn keyspaces(view: &ClusterView) -> BTreeMap<KeyspaceId, KeyspaceSpread> {
     let mut keyspaces: BTreeMap<KeyspaceId, Vec<&Range>> = BTreeMap::new();
     for range in view.ranges.values() {
         if let Some(id) = range.keyspace {
@@ -246,13 +246,13 @@ fn keyspaces(view: &ClusterView) -> BTreeMap<KeyspaceId, Spread> {
     let spread = |(id, ranges): (KeyspaceId, Vec<&Range>)| {
         let replicas = ranges.iter().map(|range| range.voters().len()).sum();
         let bytes: f64 = ranges.iter().map(|range| amounts(range)[1]).sum();
-        (id, Spread::new(view.nodes.len(), replicas, bytes / ranges.len() as f64))
+        (id, KeyspaceSpread::new(view.nodes.len(), replicas, bytes / ranges.len() as f64))
     };
     keyspaces.into_iter().filter(|(_, ranges)| ranges.len() > 1).map(spread).collect()
 }
 
-/// Returns the zones to spread over (see [`Loads::zones`]), each with the fraction of its share by
-/// weight that it can hold. Each range has replicas in other zones too, so the nodes of a large
+/// Returns the zones to spread over (see [`NodeLoads::zones`]), each with the fraction of its share
+/// by weight that it can hold. Each range has replicas in other zones too, so the nodes of a large
 /// zone hold less than their weights suggest.
 ///
 /// The nodes of small zones hold more instead. Their shares do not grow by it, or a node that joins
@@ -281,19 +281,19 @@ fn zone_fractions(view: &ClusterView) -> BTreeMap<&str, f64> {
     zones.keys().copied().zip(parts).collect()
 }
 
-impl Load {
+impl NodeLoad {
     pub fn has_disk_space(&self, range: &Range) -> bool {
         self.free_bytes > disk_space_needed(range.snapshot_bytes())
     }
 
     /// Whether it can receive a snapshot now.
     pub fn is_ready(&self) -> bool {
-        self.syncs && self.incoming < SNAPSHOTS_MAX
+        self.is_replicating && self.incoming < SNAPSHOTS_MAX
     }
 
     /// Whether it is not replacing another node at the same address, so that its voters count
     /// toward fault tolerance.
-    pub fn is_settled(&self) -> bool {
+    pub fn has_no_predecessor(&self) -> bool {
         self.predecessor.is_none()
     }
 }

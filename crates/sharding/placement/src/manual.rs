@@ -6,21 +6,18 @@
 //! is refused if node 4 is in zone a, which would then have two of the three voters. Without a
 //! target, the least loaded eligible node is chosen.
 //!
-//! The input is a `ClusterView` of all nodes and ranges:
-//! * A range's `copy` is its membership as published in the cluster's metadata. Its `records` are
-//!   its planned move and its replicas, as listed there.
-//! * A node's `Load` says whether it can take a replica. The node `syncs` if it responds and its
-//!   logs advance. It is *settled* unless it has taken over the address of a member that is not
-//!   removed yet, as after the loss of a disk.
+//! The input is a `ClusterView` of all nodes and ranges. A range's `records` are its planned move
+//! and its replicas, as listed in the cluster's metadata. A node's *predecessor* is a member whose
+//! address it has taken over, as after the loss of a disk, and that is not removed yet.
 
 use std::fmt;
 
 use holdfast_model::{NodeId, RangeId, ReplicaId};
 
 use crate::choice::{candidates, least_loaded};
-use crate::loads::Load;
+use crate::loads::NodeLoad;
 use crate::plan::{Decision, Planner, decision};
-use crate::shortage::explained;
+use crate::shortage::refine_reason;
 use crate::{Cause, ClusterView, PlannedMove, Range, Reason};
 
 /// The reason why a replica cannot be moved as requested. Its text names the remedy.
@@ -29,13 +26,13 @@ pub enum CannotMove {
     /// No such range, or it has not begun to serve, or is being dropped.
     NoRange(RangeId),
     /// The range already gets or loses replicas.
-    Moves(RangeId),
+    AlreadyMoving(RangeId),
     /// The range has no voter on the node.
     NoReplica(RangeId, NodeId),
     /// The node has a replica of the range, or has to destroy one first.
     Occupied(RangeId, NodeId),
     /// The node accepts no replicas: it is not active, is leaving, or was unreachable for too long.
-    TakesNone(NodeId),
+    AcceptsNoReplicas(NodeId),
     /// The voters of the range would be spread less evenly over the zones.
     FewerZones(RangeId, NodeId),
     /// Something else prevents the move.
@@ -48,7 +45,7 @@ impl fmt::Display for CannotMove {
             Self::NoRange(RangeId(range)) => {
                 write!(f, "range {range} does not exist or cannot be moved")
             }
-            Self::Moves(RangeId(range)) => {
+            Self::AlreadyMoving(RangeId(range)) => {
                 write!(f, "range {range} is already being moved; wait until that move has finished")
             }
             Self::NoReplica(RangeId(range), NodeId(node)) => {
@@ -57,7 +54,7 @@ impl fmt::Display for CannotMove {
             Self::Occupied(RangeId(range), NodeId(node)) => {
                 write!(f, "node {node} already has a replica of range {range}; choose another node")
             }
-            Self::TakesNone(NodeId(node)) => {
+            Self::AcceptsNoReplicas(NodeId(node)) => {
                 write!(
                     f,
                     "node {node} cannot accept replicas now; choose an active, reachable node"
@@ -91,7 +88,7 @@ pub fn manual_move(
 ) -> Result<Decision, CannotMove> {
     let range = view.ranges.get(&id).ok_or(CannotMove::NoRange(id))?;
     if range.records.planned_move.is_some() {
-        return Err(CannotMove::Moves(id));
+        return Err(CannotMove::AlreadyMoving(id));
     }
     if range.is_splitting {
         return Err(CannotMove::Range(id, Reason::Splitting));
@@ -107,7 +104,7 @@ pub fn manual_move(
     let to = match to {
         Some(to) => check(&planner, id, range, replica, to)?,
         None => best(&planner, id, range, replica)
-            .map_err(|reason| CannotMove::Range(id, explained(view, range, reason)))?,
+            .map_err(|reason| CannotMove::Range(id, refine_reason(view, range, reason)))?,
     };
     let planned_move = PlannedMove {
         add: [(view.next_replica, to)].into(),
@@ -129,8 +126,9 @@ fn best(
 ) -> Result<NodeId, Reason> {
     let staying = range.nodes_without(&[replica]);
     // The eligible nodes in the zones with the fewest replicas of the range.
-    let found = candidates(&planner.loads, range, &staying, Load::is_settled)?;
-    let may_take = |load: &&Load| load.syncs && planner.may_replace(id, range, replica, load.id);
+    let found = candidates(&planner.loads, range, &staying, NodeLoad::has_no_predecessor)?;
+    let may_take =
+        |load: &&NodeLoad| load.is_replicating && planner.may_replace(id, range, replica, load.id);
     let best = least_loaded(&planner.loads, id, range, found.into_iter().filter(may_take));
     best.ok_or(Reason::NoOtherNode)
 }
@@ -143,8 +141,8 @@ fn check(
     replica: ReplicaId,
     to: NodeId,
 ) -> Result<NodeId, CannotMove> {
-    let recipient = planner.loads.get(to).filter(|load| load.takes_replicas && load.syncs);
-    let recipient = recipient.ok_or(CannotMove::TakesNone(to))?;
+    let recipient = planner.loads.get(to).filter(|load| load.takes_replicas && load.is_replicating);
+    let recipient = recipient.ok_or(CannotMove::AcceptsNoReplicas(to))?;
     if range.occupies(to) {
         return Err(CannotMove::Occupied(id, to));
     }
@@ -156,7 +154,7 @@ fn check(
     }
     if !planner.keeps_margin(id, range, &[replica], &[to]) {
         // A node that took over a member's address with an empty disk adds no margin yet.
-        let succeeds = |predecessor| Reason::Succeeds { node: to, predecessor };
+        let succeeds = |predecessor| Reason::ReplacesNode { node: to, predecessor };
         return Err(CannotMove::Range(
             id,
             recipient.predecessor.map_or(Reason::LowersMargin, succeeds),

@@ -6,24 +6,22 @@
 //! the one that the keyspace requires. A repair always passes, since a failed voter does not count.
 //!
 //! A voter counts only if its node meets two conditions:
-//! * It *syncs*: it responds and appends to its log.
-//! * It is *settled*: it has not just taken the address of another member (its *predecessor*) with
-//!   an empty data directory. That machine may only have booted without its volume, and the new
-//!   node then disappears when the operator mounts the volume.
+//! * It responds and appends to its log.
+//! * It has no *predecessor*: it has not just taken the address of another member with an empty
+//!   data directory. That machine may only have booted without its volume, and the new node then
+//!   disappears when the operator mounts the volume.
 //!
 //! The *crowding* of some voters is the number of pairs that share a zone: 2 for a, a, b, b, c, and
 //! 3 for a, a, a, b, c. The least crowded voters also have the fewest in their fullest zone, and so
 //! the largest margin.
 //!
-//! The `Planner` chooses moves from its `view` of the cluster. A `Load` describes one node, which
-//! `stays` if it is meant to hold replicas. `range.copy` is the range's Raft membership as recorded
-//! in the cluster's metadata. A range `occupies` a node that has a replica of it, is about to get
-//! one, or has yet to destroy one.
+//! A node `stays` if it is meant to hold replicas. A range `occupies` a node that has a replica of
+//! it, is about to get one, or has yet to destroy one.
 
 use holdfast_env::defect;
 use holdfast_model::{Margin, NodeId, RangeId, ReplicaId};
 
-use crate::loads::{Load, Loads};
+use crate::loads::{NodeLoad, NodeLoads};
 use crate::plan::Planner;
 use crate::{Range, Reason};
 
@@ -62,9 +60,9 @@ impl Planner<'_> {
     }
 
     /// Whether the margin of `range` counts its voter `replica`.
-    pub fn counts_on(&self, range: &Range, replica: ReplicaId) -> bool {
+    pub fn counts_toward_margin(&self, range: &Range, replica: ReplicaId) -> bool {
         let load = range.copy.members.get(&replica).and_then(|node| self.loads.get(*node));
-        load.is_some_and(|load| load.syncs && load.is_settled())
+        load.is_some_and(|load| load.is_replicating && load.has_no_predecessor())
             // Retired replicas are damaged ones.
             && !range.retired.contains(&replica)
     }
@@ -73,10 +71,10 @@ impl Planner<'_> {
     /// those on `staying`. These are the nodes of the zones with the fewest replicas.
     pub fn margin_obstacle(&self, range: &Range, staying: &[NodeId]) -> Reason {
         let hosts = range.nodes_without(&[]);
-        let is_outside = |load: &&Load| load.stays && !hosts.contains(&load.id);
+        let is_outside = |load: &&NodeLoad| load.stays && !hosts.contains(&load.id);
         let outside = self.loads.nodes.iter().filter(is_outside).collect();
-        let obstacle = |load: &Load| match load.predecessor {
-            Some(predecessor) => Reason::Succeeds { node: load.id, predecessor },
+        let obstacle = |load: &NodeLoad| match load.predecessor {
+            Some(predecessor) => Reason::ReplacesNode { node: load.id, predecessor },
             None if !load.takes_replicas => Reason::ZoneIsDown(load.id),
             None if !load.has_disk_space(range) => Reason::NoRoom(load.id),
             None if range.occupies(load.id) => Reason::CleaningUp,
@@ -92,14 +90,16 @@ impl Planner<'_> {
     fn margin(&self, range: &Range, remove: &[ReplicaId], add: &[NodeId]) -> Margin<Option<usize>> {
         let zone = |node: &NodeId| self.loads.zone(*node);
         let staying = range.voters().iter().filter(|id| !remove.contains(id));
-        let staying = staying
-            .map(|id| (range.copy.members.get(id).and_then(zone), self.counts_on(range, *id)));
-        let is_settled = |node: &NodeId| self.loads.get(*node).is_some_and(Load::is_settled);
-        Margin::of(staying.chain(add.iter().map(|node| (zone(node), is_settled(node)))))
+        let staying = staying.map(|id| {
+            (range.copy.members.get(id).and_then(zone), self.counts_toward_margin(range, *id))
+        });
+        let has_no_predecessor =
+            |node: &NodeId| self.loads.get(*node).is_some_and(NodeLoad::has_no_predecessor);
+        Margin::of(staying.chain(add.iter().map(|node| (zone(node), has_no_predecessor(node)))))
     }
 }
 
-impl Loads {
+impl NodeLoads {
     /// Returns the number of pairs of `nodes` that share a zone.
     pub fn crowding(&self, nodes: &[NodeId]) -> usize {
         let with_earlier =
@@ -121,7 +121,11 @@ impl Loads {
     }
 
     /// Keeps those of `nodes` whose zones have the fewest of `staying`.
-    pub fn least_crowded<'a>(&self, mut nodes: Vec<&'a Load>, staying: &[NodeId]) -> Vec<&'a Load> {
+    pub fn least_crowded<'a>(
+        &self,
+        mut nodes: Vec<&'a NodeLoad>,
+        staying: &[NodeId],
+    ) -> Vec<&'a NodeLoad> {
         let zones: Vec<_> = nodes.iter().map(|load| self.neighbours(load.id, staying)).collect();
         let fewest = zones.iter().min();
         let mut zones = zones.iter();

@@ -12,11 +12,9 @@
 //! them is lost, it is replaced. Otherwise one of zone A moves to zone C, if that has a node.
 //!
 //! The `Planner` has the state of the cluster (`view`), the nodes' loads after the moves planned so
-//! far (`loads`), and the unreachable nodes whose replicas are replaced now (`replaced`). Of a
-//! `Range`, `copy` is its membership as published in the cluster's metadata. Its `retired` replicas
-//! are damaged, `wrong` ones differ from the majority, and `unreadable` ones have a bad sector.
-//! `counts_on` says whether a voter is healthy enough to count toward the margin, and `relief` is
-//! the change of the cluster's imbalance if it is removed.
+//! far (`loads`), and the unreachable nodes whose replicas are replaced now (`replaced`). A range's
+//! `retired` replicas are damaged, `wrong` ones differ from the majority, and `unreadable` ones
+//! have a bad sector.
 
 use std::cmp::Reverse;
 
@@ -24,11 +22,11 @@ use holdfast_model::{NodeId, RangeId, ReplicaId};
 
 use crate::choice::{any_node, candidates};
 use crate::plan::Planner;
-use crate::{Cause, NodeState, Range, silence};
+use crate::{Cause, NodeState, Range, liveness};
 
 /// The replicas that a range should get and lose.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Need {
+pub(crate) struct RequiredChange {
     pub cause: Cause,
     pub remove: Vec<ReplicaId>,
     /// The number of replicas to add.
@@ -58,33 +56,35 @@ fn missing(voters: usize, wanted: usize) -> usize {
 
 impl Planner<'_> {
     /// Returns the most urgent need of `range`, as if no move were planned.
-    pub fn need(&self, id: RangeId, range: &Range) -> Option<Need> {
+    pub fn need(&self, id: RangeId, range: &Range) -> Option<RequiredChange> {
         let voters = range.voters().len();
         let wanted = self.view.voters_wanted(id, range);
-        let worst = self.worst(range);
-        let shrink = |count| Need {
-            cause: worst.map_or(Cause::Surplus, |(cause, _)| cause),
+        let worst_voter = self.worst_voter(range);
+        let shrink = |count| RequiredChange {
+            cause: worst_voter.map_or(Cause::Surplus, |(cause, _)| cause),
             remove: self.least_useful(range, count),
             add: 0,
         };
         let counts = (1..=surplus(voters, wanted)).rev().filter(|count| voters - count != 2);
-        let shrinking: Vec<Need> = counts.map(shrink).collect();
+        let shrinking: Vec<RequiredChange> = counts.map(shrink).collect();
         // The largest removal that keeps the range's fault tolerance.
         let safe = shrinking.iter().find(|need| {
             self.keeps_margin(id, range, &need.remove, &[]) && !self.vacates_zone(range, need)
         });
-        let replace = |(cause, replica)| Need { cause, remove: vec![replica], add: 1 };
+        let replace = |(cause, replica)| RequiredChange { cause, remove: vec![replica], add: 1 };
         let add = missing(voters, wanted);
         let hosts = if add > 0 { self.possible_hosts(range) } else { 0 };
         // With four voters, it may be impossible to replace a draining one and still survive the
         // loss of the same zones. With five it is possible, so add the missing fifth first.
         let grows_first = add == 1 && voters > 3 && hosts >= wanted;
-        let worst = worst.filter(|(cause, _)| !grows_first || *cause != Cause::Drain);
-        let growth = (add > 0).then(|| Need { cause: Cause::Missing, remove: Vec::new(), add });
+        let worst_voter = worst_voter.filter(|(cause, _)| !grows_first || *cause != Cause::Drain);
+        let growth =
+            (add > 0).then(|| RequiredChange { cause: Cause::Missing, remove: Vec::new(), add });
         // Either there are nodes for all new voters, or one more does not lower the zone tolerance.
-        let can_grow = |_: &Need| hosts >= voters + add || self.view.may_grow(voters, voters + 1);
+        let can_grow =
+            |_: &RequiredChange| hosts >= voters + add || self.view.may_grow(voters, voters + 1);
         (safe.cloned())
-            .or_else(|| worst.map(replace))
+            .or_else(|| worst_voter.map(replace))
             .or_else(|| growth.clone().filter(can_grow))
             .or_else(|| Some(replace((Cause::Zones, self.crowded(range)?))))
             // These cannot be executed now, but the planner then reports why.
@@ -99,13 +99,13 @@ impl Planner<'_> {
     }
 
     /// Returns the voter that most urgently has to be replaced, and why.
-    pub fn worst(&self, range: &Range) -> Option<(Cause, ReplicaId)> {
+    pub fn worst_voter(&self, range: &Range) -> Option<(Cause, ReplicaId)> {
         range.voters().iter().filter_map(|id| Some((self.problem(range, *id)?, *id))).min()
     }
 
     /// Whether the replicas of `host` are replaced because its logs have stopped advancing.
     pub fn is_stuck(&self, host: NodeId) -> bool {
-        self.view.nodes.get(&host).is_some_and(|node| silence::is_stuck(self.view, node))
+        self.view.nodes.get(&host).is_some_and(|node| liveness::is_stuck(self.view, node))
     }
 
     fn problem(&self, range: &Range, replica: ReplicaId) -> Option<Cause> {
@@ -124,7 +124,7 @@ impl Planner<'_> {
     /// Whether `need` drains the last voter out of a zone, although another node there could take a
     /// replica, and the remaining voters of the healthy range share zones. It is better to replace
     /// that voter: its data would survive the loss of the other zones.
-    fn vacates_zone(&self, range: &Range, need: &Need) -> bool {
+    fn vacates_zone(&self, range: &Range, need: &RequiredChange) -> bool {
         let (hosts, staying) = (range.nodes_without(&[]), range.nodes_without(&need.remove));
         // `neighbours` counts those of the given nodes that are in the zone of `node`.
         let is_vacated = |node: NodeId| {
@@ -132,7 +132,7 @@ impl Planner<'_> {
         };
         let recipients = || candidates(&self.loads, range, &staying, any_node).unwrap_or_default();
         need.cause == Cause::Drain
-            && range.voters().iter().all(|id| self.counts_on(range, *id))
+            && range.voters().iter().all(|id| self.counts_toward_margin(range, *id))
             && self.loads.crowding(&staying) > 0
             && recipients().iter().any(|load| is_vacated(load.id))
     }
@@ -148,13 +148,13 @@ impl Planner<'_> {
             let key = |id: &ReplicaId| {
                 let with: Vec<_> = chosen.iter().copied().chain([*id]).collect();
                 let problem = self.problem(range, *id);
-                let silence = self.view.node_of(range, *id).map(|node| node.silent_for);
-                let counts = self.counts_on(range, *id);
-                let rank = (problem.is_none(), problem, Reverse(silence), counts, crowding(&with));
+                let downtime = self.view.node_of(range, *id).map(|node| node.silent_for);
+                let counts = self.counts_toward_margin(range, *id);
+                let rank = (problem.is_none(), problem, Reverse(downtime), counts, crowding(&with));
                 // A lost replica goes first, because those that stay have to form a majority.
                 let is_there = problem != Some(Cause::Lost);
                 let is_sound = (!range.wrong.contains(id), !range.unreadable.contains(id));
-                ((is_there, is_sound, rank), self.relief(range, *id))
+                ((is_there, is_sound, rank), self.imbalance_change(range, *id))
             };
             let rest = range.voters().iter().copied().filter(|id| !chosen.contains(id));
             let keyed = rest.map(|id| (key(&id), id));
@@ -166,7 +166,7 @@ impl Planner<'_> {
     }
 
     /// Returns the change of the cluster's imbalance if the replica is removed.
-    fn relief(&self, range: &Range, replica: ReplicaId) -> f64 {
+    fn imbalance_change(&self, range: &Range, replica: ReplicaId) -> f64 {
         let load = range.copy.members.get(&replica).and_then(|node| self.loads.get(*node));
         load.map_or(0.0, |load| self.loads.change(load, range, -1.0))
     }
@@ -178,9 +178,11 @@ impl Planner<'_> {
             return None;
         }
         let key = |id: &ReplicaId| {
-            let rank =
-                (self.loads.crowding(&range.nodes_without(&[*id])), self.counts_on(range, *id));
-            (rank, self.relief(range, *id), *id)
+            let rank = (
+                self.loads.crowding(&range.nodes_without(&[*id])),
+                self.counts_toward_margin(range, *id),
+            );
+            (rank, self.imbalance_change(range, *id), *id)
         };
         let keyed = range.voters().iter().map(key);
         let (.., id) = keyed.min_by(|a, b| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)))?;

@@ -9,25 +9,25 @@
 //! *view*, a snapshot of the nodes and ranges, and returns writes to range 0. Each range's own
 //! leader then executes its move. One pass does the following:
 //! 1. It keeps, changes or withdraws the moves that are already planned.
-//! 2. It plans a move for each `Need`, a required change such as a repair, in the order of `cause`.
+//! 2. It plans a move for each `RequiredChange`, such as a repair, in the order of `cause`.
 //! 3. It balances the remaining ranges over the nodes.
 //! 4. It deletes obsolete *records*. Range 0 has one for each replica, with its node and whether it
 //!    was removed.
 //!
 //! No move may lower the *margin* of a range, the voters and zones that it can lose without losing
-//! its quorum, below its target. A range's `copy` is the Raft membership that its leader last
-//! stored in range 0, and `position` is that membership's log index.
+//! its quorum, below its target. A range's `membership` is the one that its leader last stored in
+//! range 0, and `position` is its log index.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_model::{NodeId, RangeId, ReplicaId};
 
 use crate::choice::{any_node, choose};
-use crate::loads::{Load, Loads, SNAPSHOTS_MAX};
-use crate::need::Need;
+use crate::loads::{NodeLoad, NodeLoads, SNAPSHOTS_MAX};
+use crate::need::RequiredChange;
 use crate::review::Review;
-use crate::shortage::explained;
-use crate::{Cause, ClusterView, NodeState, PlannedMove, Range, Reason, ReplicaRecord, silence};
+use crate::shortage::refine_reason;
+use crate::{Cause, ClusterView, NodeState, PlannedMove, Range, Reason, ReplicaRecord, liveness};
 
 /// A change of the records of range 0. It is written only if the records that it changes or deletes
 /// are still as in the view. A planned move also requires that the record `sys/cluster`, which
@@ -66,7 +66,7 @@ pub struct Plan {
 /// Returns what the planner decides on `view`. Cost: proportional to ranges times nodes.
 pub fn plan_moves(view: &ClusterView) -> Plan {
     let mut planner = Planner::new(view);
-    let mut needs: Vec<(RangeId, &Range, Need)> = Vec::new();
+    let mut needs: Vec<(RangeId, &Range, RequiredChange)> = Vec::new();
     let mut stable = Vec::new();
     for (id, range) in &view.ranges {
         if let Some(planned_move) = &range.records.planned_move {
@@ -88,8 +88,9 @@ pub fn plan_moves(view: &ClusterView) -> Plan {
     needs.sort_by_key(|(id, _, need)| (need.cause, *id));
     for (id, range, need) in needs {
         if let Err(reason) = planner.plan_for_need(id, range, &need) {
-            // If the range lacks a node, `explained` points to one that is joining or has failed.
-            planner.plan.waiting.insert(id, explained(view, range, reason));
+            // If the range lacks a node, `refine_reason` points to one that is joining or has
+            // failed.
+            planner.plan.waiting.insert(id, refine_reason(view, range, reason));
         }
     }
     planner.balance(&stable);
@@ -111,7 +112,7 @@ fn are_independent(decisions: &[Decision]) -> bool {
 /// its moves.
 pub(crate) struct Planner<'a> {
     pub view: &'a ClusterView,
-    pub loads: Loads,
+    pub loads: NodeLoads,
     /// Whether the planner can reach a majority of the nodes.
     most_reachable: bool,
     /// Unreachable nodes whose replicas are replaced now.
@@ -122,9 +123,9 @@ pub(crate) struct Planner<'a> {
 
 impl<'a> Planner<'a> {
     pub fn new(view: &'a ClusterView) -> Self {
-        let loads = Loads::new(view);
-        let most_reachable = silence::most_reachable(view);
-        let replaced = silence::replaced(view, &loads, most_reachable);
+        let loads = NodeLoads::new(view);
+        let most_reachable = liveness::most_reachable(view);
+        let replaced = liveness::replaced(view, &loads, most_reachable);
         let next_replica = view.next_replica;
         Self { view, loads, most_reachable, replaced, next_replica, plan: Plan::default() }
     }
@@ -143,7 +144,7 @@ impl<'a> Planner<'a> {
     fn revise(&mut self, id: RangeId, range: &Range, planned_move: &PlannedMove) {
         match self.review(id, range, planned_move) {
             Review::Keep(reason) => {
-                let reason = reason.map(|reason| explained(self.view, range, reason));
+                let reason = reason.map(|reason| refine_reason(self.view, range, reason));
                 self.plan.waiting.extend(reason.map(|reason| (id, reason)));
             }
             Review::Withdraw(reason) => {
@@ -165,11 +166,16 @@ impl<'a> Planner<'a> {
     /// Returns why a range with an unreachable voter is not repaired now.
     fn waits_for_a_node(&self, range: &Range) -> Option<Reason> {
         let mut hosts = range.copy.members.values();
-        hosts.find_map(|node| silence::reason_to_wait(self.view, *node, self.most_reachable))
+        hosts.find_map(|node| liveness::reason_to_wait(self.view, *node, self.most_reachable))
     }
 
     /// Plans the move that the range needs.
-    fn plan_for_need(&mut self, id: RangeId, range: &Range, need: &Need) -> Result<(), Reason> {
+    fn plan_for_need(
+        &mut self,
+        id: RangeId,
+        range: &Range,
+        need: &RequiredChange,
+    ) -> Result<(), Reason> {
         if !range.is_clean() {
             return Err(Reason::CleaningUp);
         }
@@ -177,7 +183,7 @@ impl<'a> Planner<'a> {
             return Err(Reason::Splitting);
         }
         let drops_replica = need.add < need.remove.len() || need.cause == Cause::Zones;
-        if drops_replica && self.is_in_doubt(range) {
+        if drops_replica && self.may_have_sole_correct_replica(range) {
             return Err(Reason::ReplicasDiffer);
         }
         if !self.view.has_majority(range) {
@@ -203,10 +209,10 @@ impl<'a> Planner<'a> {
 
     /// Whether any replica may be the only correct one. Those that differ from a majority count as
     /// wrong once all of them are lost, because they can never be compared again.
-    fn is_in_doubt(&self, range: &Range) -> bool {
+    fn may_have_sole_correct_replica(&self, range: &Range) -> bool {
         let is_lost = |id: &ReplicaId| {
             let node = self.view.node_of(range, *id);
-            self.most_reachable && node.is_some_and(|node| silence::is_lost(self.view, node))
+            self.most_reachable && node.is_some_and(|node| liveness::is_lost(self.view, node))
         };
         range.is_doubtful && (range.wrong.is_empty() || !range.wrong.iter().all(is_lost))
     }
@@ -222,7 +228,12 @@ impl<'a> Planner<'a> {
 
     /// Returns the nodes of the new replicas, with which `range` keeps its margin. A move for zones
     /// must also spread the range more evenly, or the next move would undo it.
-    fn newcomers(&self, id: RangeId, range: &Range, need: &Need) -> Result<Vec<NodeId>, Reason> {
+    fn newcomers(
+        &self,
+        id: RangeId,
+        range: &Range,
+        need: &RequiredChange,
+    ) -> Result<Vec<NodeId>, Reason> {
         let staying = range.nodes_without(&need.remove);
         let crowding = self.loads.crowding(&range.nodes_without(&[]));
         let spreads =
@@ -233,9 +244,11 @@ impl<'a> Planner<'a> {
         };
         let mut chosen = self.choose_several(id, range, need, any_node)?;
         if !suits(&chosen) {
-            chosen = match self.choose_several(id, range, need, Load::is_settled) {
+            chosen = match self.choose_several(id, range, need, NodeLoad::has_no_predecessor) {
                 Ok(settled) if suits(&settled) => settled,
-                Err(reason @ (Reason::Queued | Reason::TargetIsSilent(_))) => return Err(reason),
+                Err(reason @ (Reason::Queued | Reason::TargetIsUnreachable(_))) => {
+                    return Err(reason);
+                }
                 _ => return Err(self.margin_obstacle(range, &staying)),
             };
         }
@@ -253,8 +266,8 @@ impl<'a> Planner<'a> {
         &self,
         id: RangeId,
         range: &Range,
-        need: &Need,
-        may_take: fn(&Load) -> bool,
+        need: &RequiredChange,
+        may_take: fn(&NodeLoad) -> bool,
     ) -> Result<Vec<NodeId>, Reason> {
         let mut staying = range.nodes_without(&need.remove);
         let (voters, mut chosen) = (staying.len(), Vec::new());
@@ -264,7 +277,9 @@ impl<'a> Planner<'a> {
                     staying.push(node);
                     chosen.push(node);
                 }
-                Err(reason @ (Reason::Queued | Reason::TargetIsSilent(_) | Reason::CleaningUp)) => {
+                Err(
+                    reason @ (Reason::Queued | Reason::TargetIsUnreachable(_) | Reason::CleaningUp),
+                ) => {
                     return Err(reason);
                 }
                 Err(_) if !chosen.is_empty() && self.view.may_grow(voters, voters + 1) => break,

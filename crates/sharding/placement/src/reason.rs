@@ -8,7 +8,7 @@
 //! * A *newcomer* is a replica that a move adds. It is a learner until it has caught up.
 //! * The *margin* of a range is the voters and zones (failure domains) that it can lose without
 //!   losing its quorum.
-//! * A node's *weight* sets its share of the replicas. A *silent* node is an unreachable one.
+//! * A node's *weight* sets its share of the replicas.
 
 use std::fmt;
 use std::time::Duration;
@@ -19,12 +19,12 @@ use holdfast_model::{NodeId, ReplicaId};
 const STALLED_REMEDY: &str = "its replica cannot be moved; repair its disk or free up disk space \
                               on it, or add a node if most other voters are healthy";
 
-const UNPROVEN: &str =
+const RECENTLY_CONNECTED: &str =
     "the new replicas become voters once their nodes have been connected for a minute";
 const REPLICAS_DIFFER: &str =
     "its replicas differ, and it is unknown which are correct; run `holdfast check`";
-const MOST_ARE_SILENT: &str = "most nodes are unreachable; check the network, or if they are \
-    permanently lost, see `holdfast cluster recover`";
+const MOST_ARE_UNREACHABLE: &str = "most nodes are unreachable; check the network, or if they \
+    are permanently lost, see `holdfast cluster recover`";
 const LOWERS_MARGIN: &str = "the range would survive fewer failures after the move; bring \
     unreachable nodes back, or add a node to the smallest zone";
 const NO_MAJORITY: &str = "a majority of the voters is unavailable; bring their nodes back, or if \
@@ -45,7 +45,7 @@ pub enum Reason {
     /// The node is receiving the maximum number of snapshots.
     TargetIsBusy(NodeId),
     /// The node could accept a replica, but is unreachable.
-    TargetIsSilent(NodeId),
+    TargetIsUnreachable(NodeId),
     /// The node lacks disk space for the range.
     NoRoom(NodeId),
     /// The leader cannot reach the replica.
@@ -54,9 +54,9 @@ pub enum Reason {
     CatchingUp(ReplicaId),
     /// The replica would form a majority with other newcomers, and has not been connected for long
     /// enough.
-    Unproven(ReplicaId),
+    RecentlyConnected(ReplicaId),
     /// Too few of the remaining voters respond.
-    VotersAreSilent {
+    VotersAreUnreachable {
         /// The remaining voters that respond.
         answering: usize,
         /// A majority of the new set.
@@ -90,7 +90,7 @@ pub enum Reason {
     ZoneIsDown(NodeId),
     /// The node has started with an empty disk at the address of another member. Moving a healthy
     /// replica to it would add no margin yet.
-    Succeeds {
+    ReplacesNode {
         /// The node.
         node: NodeId,
         /// The member.
@@ -107,11 +107,11 @@ pub enum Reason {
     /// Its replicas differ, and any of them may be the only right one.
     ReplicasDiffer,
     /// Most nodes are unreachable, so the fault may be on the planner's side.
-    MostNodesAreSilent,
+    MostNodesAreUnreachable,
     /// Another unreachable node or zone is replaced first.
     AnotherIsReplacedFirst,
     /// The planner cannot reach the node, but other nodes can.
-    OthersReach(NodeId),
+    ReachableFromOthers(NodeId),
     /// The node is under maintenance: an operator has asked not to replace it while it is down.
     Maintained(NodeId),
     /// The move began this long ago. Its leader knows why it takes so long.
@@ -153,13 +153,13 @@ impl fmt::Display for Reason {
             Self::TargetIsBusy(NodeId(node)) => {
                 &format!("node {node} is busy receiving other snapshots")
             }
-            Self::TargetIsSilent(NodeId(node)) => {
+            Self::TargetIsUnreachable(NodeId(node)) => {
                 &format!("node {node} could take the replica but is unreachable")
             }
             Self::Disconnected(ReplicaId(id)) => &format!("replica {id} is not connected"),
             Self::CatchingUp(ReplicaId(id)) => &format!("replica {id} is still catching up"),
-            Self::Unproven(_) => UNPROVEN,
-            Self::VotersAreSilent { answering, needed } => &format!(
+            Self::RecentlyConnected(_) => RECENTLY_CONNECTED,
+            Self::VotersAreUnreachable { answering, needed } => &format!(
                 "only {answering} of the remaining voters can be reached, but the move requires \
                  {needed}; bring the unreachable nodes back"
             ),
@@ -174,12 +174,12 @@ impl fmt::Display for Reason {
                 "the range needs the zone of node {node}; bring that node back, remove it, or add \
                  a node to its zone"
             ),
-            Self::Succeeds { node: NodeId(node), predecessor: NodeId(old) } => &format!(
+            Self::ReplacesNode { node: NodeId(node), predecessor: NodeId(old) } => &format!(
                 "node {node} has replaced node {old}, and takes no healthy replica until node \
                  {old} is removed"
             ),
             Self::NodeIsJoining(NodeId(node)) => &format!("node {node} has not finished joining"),
-            Self::OthersReach(NodeId(node)) => &format!(
+            Self::ReachableFromOthers(NodeId(node)) => &format!(
                 "node {node} is unreachable from this node but not from others; check the network"
             ),
             Self::Maintained(NodeId(node)) => &format!("node {node} is under maintenance"),
@@ -207,7 +207,7 @@ impl fmt::Display for Reason {
             Self::Splitting => "the range is being split; wait until that has finished",
             Self::Rewriting => "its move waits up to 5 minutes for the rewrite after a split",
             Self::ReplicasDiffer => REPLICAS_DIFFER,
-            Self::MostNodesAreSilent => MOST_ARE_SILENT,
+            Self::MostNodesAreUnreachable => MOST_ARE_UNREACHABLE,
             Self::AnotherIsReplacedFirst => "another unreachable node or zone is replaced first",
             Self::NotNeeded => "the move is no longer needed",
             Self::LessUrgent => "a more urgent move replaces it",

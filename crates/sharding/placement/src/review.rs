@@ -26,7 +26,7 @@ use crate::choice::{any_node, choose};
 use crate::loads::disk_space_needed;
 use crate::plan::Planner;
 use crate::vote::majority;
-use crate::{Cause, PlannedMove, Range, Reason, silence};
+use crate::{Cause, PlannedMove, Range, Reason, liveness};
 
 /// The age at which a planned move is reported.
 const SLOW_AFTER: Duration = Duration::from_secs(600);
@@ -48,12 +48,11 @@ pub(crate) enum Review {
 
 impl Planner<'_> {
     pub fn review(&self, id: RangeId, range: &Range, planned_move: &PlannedMove) -> Review {
-        // `range.copy` is the membership as published in the cluster's metadata.
         let is_arriving = |id: &ReplicaId| !range.copy.is_voter(*id);
         let mut arriving = planned_move.add.iter().filter(|(newcomer, _)| is_arriving(newcomer));
-        if let Some(reason) = arriving
-            .find_map(|(newcomer, host)| self.unfit(id, range, planned_move, *newcomer, *host))
-        {
+        if let Some(reason) = arriving.find_map(|(newcomer, host)| {
+            self.newcomer_obstacle(id, range, planned_move, *newcomer, *host)
+        }) {
             let fewer = self.without_unfit(id, range, planned_move);
             return fewer.map_or(Review::Withdraw(reason), Review::Replace);
         }
@@ -64,9 +63,10 @@ impl Planner<'_> {
             return Review::Withdraw(Reason::LowersMargin);
         }
         // Whether the move is still needed.
-        let has_reason = self.has_reason(id, range, planned_move);
+        let is_still_justified = self.is_still_justified(id, range, planned_move);
         // The voter that most urgently needs replacing, unless this move removes it already.
-        let worst = self.worst(range).filter(|(_, replica)| !planned_move.remove.contains(replica));
+        let worst_voter =
+            self.worst_voter(range).filter(|(_, replica)| !planned_move.remove.contains(replica));
         // A move that only adds voters is finished before any repair, provided that the voters that
         // respond would be a majority of the enlarged set.
         let voters = range.voters().len();
@@ -75,10 +75,10 @@ impl Planner<'_> {
             || (voters == 1 && planned_move.add.len() > 1);
         // A move whose newcomer is on a dead node is not redirected to replace another voter.
         let is_down = planned_move.add.values().any(|host| self.view.is_dead(*host));
-        // Whether the move may be changed to replace `worst` instead.
+        // Whether the move may be changed to replace `worst_voter` instead.
         let is_free = !grows && !is_down;
-        if let Some((cause, replica)) =
-            worst.filter(|(cause, _)| is_free && (*cause < planned_move.cause || !has_reason))
+        if let Some((cause, replica)) = worst_voter
+            .filter(|(cause, _)| is_free && (*cause < planned_move.cause || !is_still_justified))
         {
             if !self.can_replace_instead(id, range, planned_move, replica) {
                 return Review::Withdraw(Reason::LessUrgent);
@@ -87,7 +87,7 @@ impl Planner<'_> {
             let since = self.view.now;
             return Review::Replace(PlannedMove { remove, cause, since, ..planned_move.clone() });
         }
-        if !has_reason {
+        if !is_still_justified {
             return Review::Withdraw(Reason::NotNeeded);
         }
         if awaits_third_node(range, planned_move) {
@@ -103,7 +103,7 @@ impl Planner<'_> {
     }
 
     /// Returns why a newcomer will not become a voter.
-    fn unfit(
+    fn newcomer_obstacle(
         &self,
         id: RangeId,
         range: &Range,
@@ -139,7 +139,8 @@ impl Planner<'_> {
         planned_move: &PlannedMove,
     ) -> Option<PlannedMove> {
         let is_fit = |(newcomer, host): &(&ReplicaId, &NodeId)| {
-            let is_unfit = self.unfit(id, range, planned_move, **newcomer, **host).is_some();
+            let is_unfit =
+                self.newcomer_obstacle(id, range, planned_move, **newcomer, **host).is_some();
             range.copy.is_learner(**newcomer) && !is_unfit
         };
         let fit = planned_move.add.iter().filter(is_fit);
@@ -171,19 +172,19 @@ impl Planner<'_> {
             }
         };
         // A voter that has to be replaced cannot wait for a node.
-        let is_fit = self.worst(range).is_none();
+        let is_fit = self.worst_voter(range).is_none();
         !planned_move.add.iter().any(is_better) || (is_fit && self.third_node(id, range).is_err())
     }
 
     /// Whether the reason for the move still holds. A repair whose newcomer is a learner already is
     /// finished in any case, and so are moves for zones and balance.
-    fn has_reason(&self, id: RangeId, range: &Range, planned_move: &PlannedMove) -> bool {
+    fn is_still_justified(&self, id: RangeId, range: &Range, planned_move: &PlannedMove) -> bool {
         let wanted = self.view.voters_wanted(id, range);
         let of_removed = || planned_move.remove.iter().filter_map(|id| range.copy.members.get(id));
         match planned_move.cause {
             Cause::Lost => {
                 let nodes = &self.view.nodes;
-                let is_lost = |node: &crate::Node| silence::is_lost(self.view, node);
+                let is_lost = |node: &crate::Node| liveness::is_lost(self.view, node);
                 planned_move.add.keys().any(|id| range.copy.is_learner(*id))
                     || of_removed()
                         .any(|id| nodes.get(id).is_none_or(is_lost) || self.is_stuck(*id))
@@ -203,7 +204,7 @@ impl Planner<'_> {
                     cause <= Cause::Lost && !planned_move.remove.contains(&id)
                 };
                 planned_move.remove.iter().any(|id| range.retired.contains(id))
-                    || !(planned_move.add.is_empty() || self.worst(range).is_some_and(is_out))
+                    || !(planned_move.add.is_empty() || self.worst_voter(range).is_some_and(is_out))
             }
             Cause::Zones | Cause::Balance => true,
         }

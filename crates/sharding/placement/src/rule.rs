@@ -30,12 +30,12 @@ pub(crate) enum Rule {
     Order,
     /// A node refuses to create a replica whose id is at most the highest one removed from it, so
     /// that a delayed request cannot bring back a destroyed replica.
-    NotedIds,
+    RemovedIds,
     /// A leader that the move removes transfers its leadership instead of finishing the joint
     /// membership.
     HandOver,
     /// The voters that stay and respond are a majority of the new set.
-    SilentVoters,
+    ReachableMajority,
 }
 
 /// Whether `rule` applies. `defect!` is true only if a test enables that seeded bug.
@@ -44,9 +44,9 @@ pub(crate) fn is_enforced(rule: Rule) -> bool {
     match rule {
         Rule::Fence => !defect!(EVIDENCE_WITHOUT_FENCE),
         Rule::Order => !defect!(POSITIONS_NOT_ORDERED),
-        Rule::NotedIds => !defect!(REMOVED_ID_FORGOTTEN),
+        Rule::RemovedIds => !defect!(REMOVED_ID_FORGOTTEN),
         Rule::HandOver => !defect!(OUTGOING_LEADER_FINISHES),
-        Rule::Position | Rule::SilentVoters => true,
+        Rule::Position | Rule::ReachableMajority => true,
     }
 }
 

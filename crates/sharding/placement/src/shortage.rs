@@ -30,7 +30,7 @@ fn down(view: &ClusterView, range: &Range) -> Option<NodeId> {
 
 /// Replaces a `reason` whose remedy is another node by one that identifies the joining or failed
 /// node.
-pub(crate) fn explained(view: &ClusterView, range: &Range, reason: Reason) -> Reason {
+pub(crate) fn refine_reason(view: &ClusterView, range: &Range, reason: Reason) -> Reason {
     if !reason.asks_for_a_node() {
         return reason;
     }

@@ -10,8 +10,8 @@
 //! For example, a move that replaces replica 3 with replica 4 is planned on position 40:
 //! 1. The leader adds replica 4 as a learner (row 7 below).
 //! 2. It enters a joint membership (row 10), and finishes that at position 43 (row 1).
-//! 3. It *condemns* replica 3: it writes 43 to its record, as *evidence* that the replica has left
-//!    (row 5). Until then the record is *active*, and the replica's node must not destroy it.
+//! 3. It marks replica 3 as removed: it writes 43 to its record, as *evidence* that the replica has
+//!    left (row 5). Until then the record is *active*, and the replica's node must not destroy it.
 //! 4. It *ends* the move: it deletes it, and stores the new membership in range 0 (row 9).
 //!
 //! A *stray* replica has an active record, but is not a member, and no move adds it. It has just
@@ -23,7 +23,7 @@
 //! | 2  | a joint membership whose new voters do not | transfer leadership to one of them |
 //! | 3  | a learner that no planned move adds | remove it |
 //! | 4  | a stray replica, planned on the current position | fence (see below) |
-//! | 5  | a stray replica, planned on an older position | condemn it |
+//! | 5  | a stray replica, planned on an older position | mark it as removed |
 //! | 6  | a move planned on a newer position | wait: this leader is deposed or behind |
 //! | 7  | a replica to add is no member; the move is planned on this position | add a learner |
 //! | 8  | the same, but planned on an older position | end the move |

@@ -6,7 +6,7 @@
 //!
 //! Measurements are noisy, so no decision uses them directly. Decisions use the *record*, one
 //! measurement that is stored in the cluster's metadata. It is replaced only after some reactor's
-//! rate has differed from it by a factor of 1.5 for a while ([`Drift`]).
+//! rate has differed from it by a factor of 1.5 for a while ([`TrafficChangeDetector`]).
 //!
 //! Balancing comes to rest under a steady load. Measurements within 20 % of that load never differ
 //! by that factor, wherever the leaders are, so the record stays constant. Each replica move lowers
@@ -25,7 +25,7 @@ use holdfast_ring::Placement;
 
 /// The time for which a record must be outdated before it is replaced. A measurement covers up to
 /// 70 s, so the next record has nothing from before the change.
-const DRIFT_MIN: Duration = Duration::from_secs(75);
+const OUTDATED_MIN: Duration = Duration::from_secs(75);
 /// The difference in a reactor's requests per second that never matters.
 const RATE_IGNORED: u64 = 250;
 /// The most passes over all ranges in search of better leaders. Few are needed.
@@ -48,7 +48,7 @@ pub struct Drift {
 }
 
 /// The requests per second that leaders serve.
-struct Served<'a> {
+struct LeaderRates<'a> {
     traffic: &'a Traffic,
     by_node: BTreeMap<NodeId, u64>,
     by_reactor: BTreeMap<(NodeId, usize), u64>,
@@ -73,7 +73,7 @@ impl Traffic {
         placement: &Placement,
         healthy: &BTreeSet<NodeId>,
     ) {
-        let mut served = Served::new(self, leaders);
+        let mut served = LeaderRates::new(self, leaders);
         let mut busiest_first = Vec::from_iter(&self.rates);
         busiest_first.sort_by_key(|(_, rate)| Reverse(**rate));
         for _ in 0..PASSES_MAX {
@@ -115,15 +115,15 @@ impl Drift {
         leaders: &BTreeMap<RangeId, NodeId>,
         now: Duration,
     ) -> bool {
-        let recorded = Served::new(recorded, leaders);
-        let measured = Served::new(measured, leaders);
+        let recorded = LeaderRates::new(recorded, leaders);
+        let measured = LeaderRates::new(measured, leaders);
         let is_outdated = recorded.far_exceeds(&measured) || measured.far_exceeds(&recorded);
         self.since = is_outdated.then(|| self.since.unwrap_or(now));
-        self.since.is_some_and(|since| now >= since + DRIFT_MIN)
+        self.since.is_some_and(|since| now >= since + OUTDATED_MIN)
     }
 }
 
-impl<'a> Served<'a> {
+impl<'a> LeaderRates<'a> {
     fn new(traffic: &'a Traffic, leaders: &BTreeMap<RangeId, NodeId>) -> Self {
         let mut served = Self { traffic, by_node: BTreeMap::new(), by_reactor: BTreeMap::new() };
         for (range, rate) in &traffic.rates {

@@ -1,9 +1,8 @@
 //! The input of the *planner*, which decides where the replicas of ranges (shards) live.
 //!
 //! It combines one copy of range 0, which stores the cluster's metadata, with what the planner has
-//! observed of the nodes. A node is *silent* while the planner cannot reach it, and *dead* once no
-//! node has reached it for the configured time. It is *stalled* if it responds, but its logs have
-//! not advanced for that time.
+//! observed of the nodes. A node is *dead* once no node has reached it for the configured time. It
+//! is *stalled* if it responds, but its logs have not advanced for that time.
 //!
 //! A node is *lost* if it is dead and not under maintenance. A *snapshot slot* is one of the
 //! limited number of Raft snapshots that a node may send or receive at a time.
@@ -15,7 +14,7 @@ use holdfast_env::defect;
 use holdfast_model::{KeyspaceId, Margin, NodeId, RangeId, ReplicaId};
 
 use crate::vote::majority;
-use crate::{Membership, NodeState, RangeRecords, silence};
+use crate::{Membership, NodeState, RangeRecords, liveness};
 
 /// The default time after which an unreachable node is replaced.
 pub const DEAD_AFTER_DEFAULT: Duration = Duration::from_secs(300);
@@ -69,15 +68,15 @@ impl Node {
     }
 
     /// Whether it responds and its logs advance.
-    pub(crate) fn syncs(&self) -> bool {
+    pub(crate) fn is_replicating(&self) -> bool {
         self.silent_for.is_zero() && self.stalled_for.is_zero() && self.state != NodeState::Removed
     }
 
-    /// Whether it is silent for all nodes, and for as long as `dead_after`. No node measures the
-    /// silence of a removed node, which still has voters after a recovery.
+    /// Whether it has been unreachable from all nodes for `dead_after`. No node measures the
+    /// downtime of a removed node, which still has voters after a recovery.
     pub(crate) fn is_dead(&self, dead_after: Duration) -> bool {
-        let is_silent = !self.silent_for.is_zero() && self.silent_for >= dead_after;
-        (is_silent && !self.is_heard_by_others) || self.state == NodeState::Removed
+        let is_unreachable = !self.silent_for.is_zero() && self.silent_for >= dead_after;
+        (is_unreachable && !self.is_heard_by_others) || self.state == NodeState::Removed
     }
 
     /// Whether it responds, but its logs have not advanced for as long as `dead_after`. Its votes
@@ -176,14 +175,14 @@ impl Range {
 pub struct ClusterView {
     /// All nodes that range 0 knows.
     pub nodes: BTreeMap<NodeId, Node>,
-    /// All ranges that have a published copy and are not being dropped.
+    /// All ranges that have a published membership and are not being dropped.
     pub ranges: BTreeMap<RangeId, Range>,
     /// The nodes of each new range that has had no leader yet. Its replicas count as load, and
     /// cannot move.
     pub unfounded: Vec<Vec<NodeId>>,
     /// The next replica id to take.
     pub next_replica: ReplicaId,
-    /// The silence after which a node is replaced.
+    /// The time after which an unreachable node is replaced.
     pub dead_after: Duration,
     /// The time since the Unix epoch.
     pub now: Duration,
@@ -234,13 +233,13 @@ impl ClusterView {
     fn has_five_nodes(&self, range: &Range) -> bool {
         let hosts = range.nodes_without(&[]);
         let staying = || self.nodes.iter().filter(|(_, node)| node.stays());
-        let is_lost = |node: &Node| silence::is_lost(self, node);
+        let is_lost = |node: &Node| liveness::is_lost(self, node);
         let has_grown = hosts.len() > 3 || range.records.planned_move.is_some();
         let is_there = |node: &Node| node.silent_for.is_zero() || (has_grown && !is_lost(node));
         let there = staying().filter(|(_, node)| is_there(node)).count();
         let spared = staying().any(|(id, node)| hosts.contains(id) && is_lost(node));
         let may_be_cut_off =
-            || has_grown && staying().count() >= 5 && !silence::most_reachable(self);
+            || has_grown && staying().count() >= 5 && !liveness::most_reachable(self);
         there + usize::from(spared) >= 5 || may_be_cut_off()
     }
 
@@ -255,7 +254,8 @@ impl ClusterView {
     /// Whether `range` gets no new replica yet, because its snapshot is about to shrink by half.
     ///
     /// A rewrite may never finish, for example on a full disk, so the wait is bounded. No split is
-    /// planned while a member is silent, so the wait ends about when that member counts as lost.
+    /// planned while a member is unreachable, so the wait ends about when that member counts as
+    /// lost.
     pub(crate) fn awaits_rewrite(&self, range: &Range) -> bool {
         let is_recent = |age| age < self.dead_after.min(DEAD_AFTER_DEFAULT);
         // The leader sends the snapshot, so the rewrites of other members do not matter.
@@ -279,12 +279,12 @@ impl ClusterView {
         self.living_voters(range) >= majority(range.voters().len())
     }
 
-    /// Whether the logs of `node` have not advanced for as long as a silent node is waited for.
+    /// Whether the logs of `node` have not advanced for `dead_after`.
     pub(crate) fn is_stalled(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(|node| node.is_stalled(self.dead_after))
     }
 
-    /// Whether `node` has been silent for all nodes until it counts as lost.
+    /// Whether `node` has been unreachable from all nodes for `dead_after`.
     pub(crate) fn is_dead(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_none_or(|node| node.is_dead(self.dead_after))
     }

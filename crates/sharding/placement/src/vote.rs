@@ -4,7 +4,7 @@
 //! remaining voters must respond to form a majority of the new set. A leader that is itself being
 //! removed transfers its leadership first.
 //!
-//! `Leading` is the leader's view of its range: its membership, and the state of its peers. A
+//! `MoveInputs` is the leader's view of its range: its membership, and the state of its peers. A
 //! `MoveStep` is the leader's next action, and a `Reason` explains to operators why the move waits.
 //! `committed_before` is the commit index of a second ago: a replica that has applied it counts as
 //! caught up.
@@ -64,9 +64,9 @@ fn obstacle(
     // voters is exempt, because only one stays. A move that only removes voters is not: if it
     // leaves two, both must respond. `is_enforced` is true unless a test disables the rule.
     let needs_majority = new.len() > 2 || planned_move.add.is_empty();
-    let needs_majority = needs_majority && old.len() > 1 && is_enforced(Rule::SilentVoters);
+    let needs_majority = needs_majority && old.len() > 1 && is_enforced(Rule::ReachableMajority);
     if needs_majority && answering < needed {
-        return Some(Reason::VotersAreSilent { answering, needed });
+        return Some(Reason::VotersAreUnreachable { answering, needed });
     }
     if old.len() > 1 {
         return None;
@@ -77,7 +77,7 @@ fn obstacle(
     }
     let connected_for = |id| leading.peers.get(&id).and_then(|peer| peer.connected_for);
     let is_new = |id: &ReplicaId| connected_for(*id).is_none_or(|time| time < CONNECTED_MIN);
-    newcomers().find(is_new).map(Reason::Unproven)
+    newcomers().find(is_new).map(Reason::RecentlyConnected)
 }
 
 /// Returns why `replica` cannot be counted on now, if so.

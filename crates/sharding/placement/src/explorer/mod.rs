@@ -13,16 +13,16 @@
 //! delayed messages, outdated copies of range 0, elections and crashes. All decisions come from
 //! this crate; [`successors`] only executes them. Raft is reduced to committed memberships and one
 //! uncommitted entry. A scenario fails with the shortest schedule that breaks safety, or after
-//! which the range never becomes *calm* again, with nothing left to do.
+//! which the range never becomes quiescent again, with nothing left to do.
 //!
 //! A test can turn off each safety `Rule`, to show that it is needed:
 //! * `Fence`: the leader commits a newer membership, as at index 101, before it writes evidence.
 //! * `Position`: a replica is added only while the membership that its plan names is current.
 //! * `Order`: a leader ignores a plan that names a newer membership than its own.
-//! * `NotedIds`: a node creates no replica whose ID is at most the highest one removed from it.
-//! * `HandOver`: a leader that the move removes transfers its leadership, instead of finishing the
-//!   joint membership itself.
-//! * `SilentVoters`: the voters that stay and respond must be a majority of the new set.
+//! * `RemovedIds`: a node creates no replica whose ID is at most the highest one removed from it.
+//! * `TransferLeadership`: a leader that the move removes transfers its leadership, instead of
+//!   finishing the joint membership itself.
+//! * `ReachableMajority`: the voters that stay and respond must be a majority of the new set.
 
 mod rename;
 mod scenarios;
@@ -55,9 +55,9 @@ const NEEDED: [(Rule, &str, &str); 6] = [
     (Rule::Fence, "move", "evidence"),
     (Rule::Position, "move", "evidence"),
     (Rule::Order, "cut off", "evidence"),
-    (Rule::NotedIds, "move", "never calm"),
+    (Rule::RemovedIds, "move", "never calm"),
     (Rule::HandOver, "leave a single node", "proposed by"),
-    (Rule::SilentVoters, "death without a spare node", "no quorum"),
+    (Rule::ReachableMajority, "death without a spare node", "no quorum"),
 ];
 
 #[test]

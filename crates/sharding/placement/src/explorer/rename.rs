@@ -6,13 +6,13 @@
 //!
 //! A `World` is that state, for one range (shard). Range 0 stores the cluster's metadata. These
 //! fields contain IDs or positions:
-//! * `committed`, `tail` and `copy`: the committed membership, a proposed one, and the one that the
-//!   leader has published in range 0.
+//! * `committed`, `tail` and `published`: the committed membership, a proposed one, and the one
+//!   that the leader has published in range 0.
 //! * `deposed`: a replaced leader that does not know it yet, with its membership.
 //! * `leader`, `caught_up` and `retired`: the leader, the learners that have caught up, and the
 //!   damaged replicas.
 //! * `disks` and `in_flight`: the replicas that exist, and those whose creation is requested.
-//! * `noted`: the highest removed replica that each node knows of.
+//! * `highest_removed`: the highest removed replica that each node knows of.
 //! * `records` and `old_copies`: the range's replicas and planned move in range 0, and that move in
 //!   the outdated copies of nodes.
 
@@ -24,7 +24,7 @@ use super::world::World;
 use crate::{Membership, PlannedMove, ReplicaRecord};
 
 /// All IDs and positions in use, ascending. The new name of each is its index.
-struct Names {
+struct Renumbering {
     replicas: Vec<ReplicaId>,
     positions: Vec<LogIndex>,
 }
@@ -32,12 +32,12 @@ struct Names {
 impl World {
     /// Returns the same state with the smallest names that keep the order.
     pub fn renamed(mut self) -> Self {
-        let names = Names {
+        let names = Renumbering {
             replicas: self.replicas().into_iter().collect(),
             positions: self.positions().into_iter().collect(),
         };
         names.membership(&mut self.committed);
-        names.membership(&mut self.copy);
+        names.membership(&mut self.published);
         self.tail.iter_mut().for_each(|tail| names.membership(tail));
         if let Some((replica, membership)) = &mut self.deposed {
             *replica = names.replica(*replica);
@@ -48,7 +48,7 @@ impl World {
         self.retired = self.retired.iter().map(|id| names.replica(*id)).collect();
         names.keys(&mut self.disks);
         names.keys(&mut self.in_flight);
-        self.noted.values_mut().for_each(|id| *id = names.replica(*id));
+        self.highest_removed.values_mut().for_each(|id| *id = names.replica(*id));
         names.keys(&mut self.records.replicas);
         self.records.replicas.values_mut().for_each(|record| names.record(record));
         let old = self.old_copies.values_mut().flatten();
@@ -58,7 +58,7 @@ impl World {
     }
 }
 
-impl Names {
+impl Renumbering {
     fn replica(&self, id: ReplicaId) -> ReplicaId {
         ReplicaId(self.replicas.partition_point(|other| *other < id) as u64)
     }

@@ -24,7 +24,7 @@ pub(super) struct Scenario {
     /// The number of elections that may happen although there is a leader.
     pub elections: u8,
     /// Nodes that may die.
-    pub mortal: &'static [u64],
+    pub may_fail: &'static [u64],
     /// Whether one of the dead comes back; none dies afterwards.
     pub returns: bool,
     /// Nodes whose copies of range 0 may be old.
@@ -55,7 +55,7 @@ const THREE: Scenario = Scenario {
     nodes: 4,
     phases: &[phase(3, &[])],
     elections: 0,
-    mortal: &[],
+    may_fail: &[],
     returns: false,
     lagging: &[],
     is_cut_off: false,
@@ -98,19 +98,19 @@ pub(super) const ALL: [Scenario; 19] = [
         name: "death",
         nodes: 5,
         phases: &[phase(3, &[]), phase(3, &[2])],
-        mortal: &[3, 4, 5],
+        may_fail: &[3, 4, 5],
         ..THREE
     },
     Scenario {
         name: "death without a spare node",
         phases: &[phase(3, &[]), phase(3, &[2])],
-        mortal: &[3, 4],
+        may_fail: &[3, 4],
         ..THREE
     },
     Scenario {
         name: "a dead node comes back",
         elections: 1,
-        mortal: &[3],
+        may_fail: &[3],
         lagging: &[2],
         returns: true,
         is_cut_off: true,
@@ -120,7 +120,7 @@ pub(super) const ALL: [Scenario; 19] = [
         name: "a newcomer dies and comes back",
         phases: &[phase(3, &[]), phase(3, &[2])],
         nodes: 5,
-        mortal: &[4, 5],
+        may_fail: &[4, 5],
         returns: true,
         ..THREE
     },
@@ -132,7 +132,7 @@ pub(super) const ALL: [Scenario; 19] = [
         founders: &[1],
         phases: GROWTH,
         elections: 1,
-        mortal: &[2],
+        may_fail: &[2],
         lagging: &[2],
         ..THREE
     },

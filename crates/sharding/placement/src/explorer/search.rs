@@ -1,8 +1,8 @@
 //! The search of the model checker. It is breadth first, so the first failing schedule is a
 //! shortest one.
 //!
-//! Besides safety, it checks that the range can always become *calm*, with nothing left to do, and
-//! then stays so.
+//! Besides safety, it checks that the range can always become quiescent, with nothing left to do,
+//! and then stays so.
 //!
 //! A `World` is one state of a range (shard), its nodes and their messages. A *schedule* is the
 //! sequence of events that leads to it. `renamed` renumbers its replica IDs and log positions, so
@@ -64,9 +64,9 @@ pub(super) fn explore(scenario: &Scenario) -> Exploration {
     judge(&states, scenario)
 }
 
-/// Whether the range becomes calm from everywhere, and stays so.
+/// Whether the range becomes quiescent from everywhere, and stays so.
 fn judge(states: &[Visited], scenario: &Scenario) -> Exploration {
-    let calm: Vec<bool> = states.iter().map(|state| state.world.is_calm(scenario)).collect();
+    let calm: Vec<bool> = states.iter().map(|state| state.world.is_quiescent(scenario)).collect();
     let mut before = vec![Vec::new(); states.len()];
     for (index, state) in states.iter().enumerate() {
         state.next.iter().for_each(|next| before[*next].push(index));
@@ -80,7 +80,8 @@ fn judge(states: &[Visited], scenario: &Scenario) -> Exploration {
             }
         }
     }
-    // A state whose memberships have lost their quorum (not `can_continue`) need not become calm.
+    // A state whose memberships have lost their quorum (not `can_continue`) need not become
+    // quiescent.
     let restless = (0..states.len())
         .find(|index| !can_rest[*index] && states[*index].world.can_continue())
         .map(|index| format!("never calm again{}", schedule(states, scenario, index)));

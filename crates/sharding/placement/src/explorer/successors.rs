@@ -9,11 +9,11 @@
 //! * `faults`: a node dies or returns, or a replica is damaged and leaves Raft (`retired`). The
 //!   operators' request for the scenario's next configuration (*phase*) also counts as a fault.
 //! * `raft`: the uncommitted membership (`tail`) commits, a leader is elected, or a learner catches
-//!   up. Or the leader publishes its membership as `copy` in range 0, the cluster's metadata.
+//!   up. Or the leader publishes its membership in range 0, the cluster's metadata.
 //! * `messages`: a request to create a replica arrives, and adds it to the existing ones (`disks`).
 //!   Or a node refreshes its outdated copy of range 0.
 //! * `evidence`: a node reads in range 0 that its replica was removed, and destroys it. It keeps
-//!   the ID in `noted`, and never again creates a replica with that ID or a lower one.
+//!   the ID in `highest_removed`, and never again creates a replica with that ID or a lower one.
 //! * `planner`: the leader of range 0 plans or cancels a move, or removes a node.
 //! * `lead`: the range's leader takes the next step of the move. So does a `deposed` one, which has
 //!   been replaced and does not know it.
@@ -94,10 +94,9 @@ impl Successors<'_> {
         }
         let is_joint = world.last().is_joint() || world.committed.is_joint();
         // At most one node dies during a joint membership, and none after a dead one has returned.
-        // `mortal` are the nodes that may die.
-        let mortal = self.scenario.mortal.iter().map(|node| NodeId(*node));
+        let may_fail = self.scenario.may_fail.iter().map(|node| NodeId(*node));
         let may_die = !(world.has_returned || is_joint && world.died_in_joint);
-        for node in mortal.filter(|node| world.is_up(*node) && may_die) {
+        for node in may_fail.filter(|node| world.is_up(*node) && may_die) {
             self.add_fault(format_args!("{node} dies"), |next| {
                 next.dead.insert(node);
                 next.died_in_joint = is_joint;
@@ -114,7 +113,8 @@ impl Successors<'_> {
         let damaged = NodeId(self.scenario.damaged);
         let voters = world.committed.last_voters().iter().copied();
         let hurt = voters.filter(|id| world.disks.get(id) == Some(&damaged));
-        for replica in hurt.filter(|_| world.retired.is_empty() && world.noted.is_empty()) {
+        for replica in hurt.filter(|_| world.retired.is_empty() && world.highest_removed.is_empty())
+        {
             self.add_fault(format_args!("{replica} is damaged"), |next| {
                 next.retired.insert(replica);
                 next.leader = next.leader.filter(|leader| *leader != replica);
@@ -148,10 +148,10 @@ impl Successors<'_> {
                 next.caught_up.insert(replica);
             });
         }
-        let is_news = world.copy != world.committed && !world.committed.is_joint();
+        let is_news = world.published != world.committed && !world.committed.is_joint();
         if world.leader.is_some() && world.tail.is_none() && is_news {
             self.add(format_args!("the leader publishes its copy"), |next| {
-                next.copy = next.committed.clone();
+                next.published = next.committed.clone();
             });
         }
     }
@@ -187,7 +187,7 @@ impl Successors<'_> {
         let world = self.world;
         for (replica, node) in world.in_flight.clone() {
             let present = world.disks.iter().find(|(_, host)| **host == node).map(|(id, _)| *id);
-            let answer = may_create(replica, present, world.noted.get(&node).copied());
+            let answer = may_create(replica, present, world.highest_removed.get(&node).copied());
             let is_created = world.is_up(node) && answer.is_ok();
             self.add(format_args!("the request for {replica} arrives: {is_created}"), |next| {
                 next.in_flight.remove(&replica);
@@ -213,8 +213,8 @@ impl Successors<'_> {
                 continue;
             }
             self.add(format_args!("{} notes {id} and destroys it", record.node), |next| {
-                let noted = next.noted.entry(record.node).or_insert(*id);
-                *noted = (*noted).max(*id);
+                let highest_removed = next.highest_removed.entry(record.node).or_insert(*id);
+                *highest_removed = (*highest_removed).max(*id);
                 next.disks.remove(id);
                 next.retired.remove(id);
                 next.records.replicas.remove(id);
@@ -300,8 +300,8 @@ impl Successors<'_> {
                 let lagging = self.scenario.lagging;
                 self.add(format_args!("{label}"), |next| {
                     set_move(next, None, lagging);
-                    if membership.position > next.copy.position {
-                        next.copy = membership.clone();
+                    if membership.position > next.published.position {
+                        next.published = membership.clone();
                     }
                 });
             }

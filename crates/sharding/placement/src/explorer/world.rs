@@ -41,13 +41,13 @@ pub(super) struct World {
     pub disks: BTreeMap<ReplicaId, NodeId>,
     /// The highest ID of a replica that each node has removed. The node refuses to create one with
     /// this ID or a lower one, so that a late request cannot bring it back.
-    pub noted: BTreeMap<NodeId, ReplicaId>,
+    pub highest_removed: BTreeMap<NodeId, ReplicaId>,
     /// Requests to create a replica that are in flight.
     pub in_flight: BTreeMap<ReplicaId, NodeId>,
     /// The range's planned move and replica records in range 0.
     pub records: RangeRecords,
     /// The membership that the leader has published in range 0.
-    pub copy: Membership,
+    pub published: Membership,
     /// The planned move as seen by the nodes whose copy of range 0 is outdated.
     pub old_copies: BTreeMap<NodeId, Option<PlannedMove>>,
     /// The index of the scenario's current phase: the configuration that operators want.
@@ -73,7 +73,7 @@ impl World {
         let voters = vec![members.keys().copied().collect()];
         let committed = Membership { position: LogIndex(0), voters, members: members.clone() };
         let leader = members.keys().next().copied();
-        Self { copy: committed.clone(), committed, leader, disks: members, ..Self::default() }
+        Self { published: committed.clone(), committed, leader, disks: members, ..Self::default() }
     }
 
     /// Returns the newest membership in the log, committed or not.
@@ -105,7 +105,7 @@ impl World {
     /// All memberships that any replica or record has.
     pub fn memberships(&self) -> impl Iterator<Item = &Membership> {
         let deposed = self.deposed.iter().map(|(_, membership)| membership);
-        [&self.committed, &self.copy].into_iter().chain(&self.tail).chain(deposed)
+        [&self.committed, &self.published].into_iter().chain(&self.tail).chain(deposed)
     }
 
     /// Returns all planned moves that any node sees.
@@ -120,7 +120,7 @@ impl World {
             .flat_map(|planned_move| planned_move.add.keys().chain(&planned_move.remove));
         let known =
             self.disks.keys().chain(self.in_flight.keys()).chain(self.records.replicas.keys());
-        members.chain(planned).chain(known).chain(self.noted.values()).copied().collect()
+        members.chain(planned).chain(known).chain(self.highest_removed.values()).copied().collect()
     }
 
     /// Returns every position that a membership or a record refers to.
@@ -164,7 +164,7 @@ impl World {
         };
         let range = Range {
             replicas_wanted: phase.replicas,
-            copy: self.copy.clone(),
+            copy: self.published.clone(),
             records: self.records.clone(),
             retired: self.retired.clone(),
             caught_up: self.caught_up.clone(),
@@ -181,7 +181,7 @@ impl World {
     }
 
     /// Whether nothing is left to do: directories, members and active records are the same.
-    pub fn is_calm(&self, scenario: &Scenario) -> bool {
+    pub fn is_quiescent(&self, scenario: &Scenario) -> bool {
         let members = &self.committed.members;
         let on_living = |replicas: &BTreeMap<ReplicaId, NodeId>| -> Vec<ReplicaId> {
             let living = replicas.iter().filter(|(_, node)| self.is_up(**node));
@@ -195,14 +195,14 @@ impl World {
         let is_quiet = self.tail.is_none()
             && !self.committed.is_joint()
             && self.in_flight.is_empty()
-            && self.copy == self.committed
+            && self.published == self.committed
             && on_living(&self.disks) == on_living(members)
             && !records.into_iter().any(is_leftover);
-        is_quiet && self.is_content(scenario)
+        is_quiet && self.has_nothing_to_plan(scenario)
     }
 
     /// Whether the planner has no move to plan, or only moves that need more nodes.
-    fn is_content(&self, scenario: &Scenario) -> bool {
+    fn has_nothing_to_plan(&self, scenario: &Scenario) -> bool {
         let view = self.cluster_view(scenario);
         let plan = plan_moves(&view);
         let waits = plan.waiting.get(&RANGE);
@@ -228,7 +228,7 @@ impl World {
                 Reason::TooFewNodes { .. }
                     | Reason::NodeIsDown(_)
                     | Reason::NodeIsJoining(_)
-                    | Reason::MostNodesAreSilent
+                    | Reason::MostNodesAreUnreachable
             )
         );
         learners == 0 && (is_whole || needs_nodes)
@@ -264,7 +264,7 @@ impl World {
             return Some(format!("proposed by {leader}, which is no voter of it: {tail:?}"));
         }
         let is_stuck = self.committed.is_joint() && !self.can_continue();
-        let could_continue = self.has_quorum(&self.copy) && !self.has_quorum(&self.committed);
+        let could_continue = self.has_quorum(&self.published) && !self.has_quorum(&self.committed);
         (is_stuck && could_continue).then(|| format!("no quorum: {:?}", self.committed))
     }
 }

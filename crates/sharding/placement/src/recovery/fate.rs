@@ -128,7 +128,7 @@ impl RangeRemains {
         if let Some(forced) = newest.filter(|newest| newest.is_only_member()) {
             return Fate::Forced(forced.as_survivor());
         }
-        match self.newest(|remnant| remnant.condition == Condition::Sound) {
+        match self.newest(|remaining| remaining.condition == Condition::Sound) {
             Some(best) => {
                 Fate::Force { survivor: best.as_survivor(), is_lossless: self.is_lossless(best) }
             }
@@ -138,17 +138,21 @@ impl RangeRemains {
 
     /// Returns the replica with the newest log among those that are `eligible` and not empty.
     fn newest(&self, eligible: impl Fn(&Remnant) -> bool) -> Option<&Remnant> {
-        let rank = |remnant: &&Remnant| {
-            let mut last = remnant.last.unwrap_or_default();
+        let rank = |remaining: &&Remnant| {
+            let mut last = remaining.last.unwrap_or_default();
             // `defect!` is a seeded bug that only tests enable: the longest log wins, whatever its
             // term.
             if defect!(SURVIVOR_BY_INDEX) {
                 last = EntryId { index: last.index, ..EntryId::default() };
             }
-            (last, remnant.membership.is_voter(remnant.replica), Reverse(remnant.replica))
+            (last, remaining.membership.is_voter(remaining.replica), Reverse(remaining.replica))
         };
-        let has_log = |remnant: &&Remnant| !remnant.membership.members.is_empty();
-        self.replicas.iter().filter(has_log).filter(|remnant| eligible(remnant)).max_by_key(rank)
+        let has_log = |remaining: &&Remnant| !remaining.membership.members.is_empty();
+        self.replicas
+            .iter()
+            .filter(has_log)
+            .filter(|remaining| eligible(remaining))
+            .max_by_key(rank)
     }
 
     /// Whether Raft alone brings the range back. It is not enough that some replica can be elected:
@@ -168,14 +172,14 @@ impl RangeRemains {
     }
 
     /// Whether every quorum that can have committed something after the log of `survivor` contains
-    /// a sound remaining replica. None of those has a newer log, so nothing was committed.
+    /// a usable remaining replica. None of those has a newer log, so nothing was committed.
     fn is_lossless(&self, survivor: &Remnant) -> bool {
         let meets_every_majority = |set: &BTreeSet<ReplicaId>| {
             set.len() - self.count(set, |r| r.condition == Condition::Sound) < majority(set.len())
         };
         let mut sets = survivor.membership.voters.iter().chain(&survivor.committed.voters);
         // A survivor commits alone once it is forced, and may have become corrupt since.
-        let term = |remnant: &Remnant| remnant.last.map(|last| last.term);
+        let term = |remaining: &Remnant| remaining.last.map(|last| last.term);
         let was_forced = self.is_held && self.replicas.iter().any(|r| term(r) > term(survivor));
         !self.was_forced_elsewhere && !was_forced && sets.all(meets_every_majority)
     }

@@ -1,4 +1,4 @@
-//! Repairs (*mends*) the cluster's metadata at the end of a recovery from a lost majority.
+//! Repairs the cluster's metadata at the end of a recovery from a lost majority.
 //!
 //! Range 0 stores a record for each replica of each range (shard). A recovery bypasses these
 //! records: it *forces* a range, by making one remaining replica, the *survivor*, its only member.
@@ -14,8 +14,8 @@
 //!
 //! If range 0 was forced itself, it may also lack the records of newer replicas, which are added.
 //!
-//! `RangeRemains` lists the replicas of a range on the remaining nodes (its *remnants*). Its `fate`
-//! is `Forced` once the survivor is the only member.
+//! `RangeRemains` lists the replicas of a range on the remaining nodes. Its `fate` is `Forced` once
+//! the survivor is the only member.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ use holdfast_model::{NodeId, RangeId};
 use super::{Fate, RangeRemains};
 use crate::{RangeRecords, ReplicaRecord};
 
-/// Returns the records that `range` should have instead of `records`. Mending them again changes
+/// Returns the records that `range` should have instead of `records`. Repairing them again changes
 /// nothing. If `is_rolled_back`, range 0 was forced.
 pub fn mended_records(
     range: RangeId,
@@ -35,31 +35,32 @@ pub fn mended_records(
     is_rolled_back: bool,
 ) -> RangeRecords {
     let active = |node| ReplicaRecord { range, node, planned_on: None, removed_at: None };
-    let mut mended = records.clone();
+    let mut repaired = records.clone();
     if let Fate::Forced(survivor) = remains.fate() {
-        let forced = remains.replicas.iter().find(|remnant| remnant.replica == survivor.replica);
-        let removed_at = forced.map(|remnant| remnant.membership.position);
-        mended.planned_move = None;
-        mended.replicas.retain(|_, record| !lost.contains(&record.node));
+        let forced =
+            remains.replicas.iter().find(|remaining| remaining.replica == survivor.replica);
+        let removed_at = forced.map(|remaining| remaining.membership.position);
+        repaired.planned_move = None;
+        repaired.replicas.retain(|_, record| !lost.contains(&record.node));
         // Mark all other replicas as removed, so that their nodes reject late requests to create
         // them.
-        mended.replicas.values_mut().for_each(|record| record.removed_at = removed_at);
-        mended.replicas.insert(survivor.replica, active(survivor.node));
-        return mended;
+        repaired.replicas.values_mut().for_each(|record| record.removed_at = removed_at);
+        repaired.replicas.insert(survivor.replica, active(survivor.node));
+        return repaired;
     }
     // No evidence is written here, because the range keeps running while the recovery inspects it.
     // Its leader finds the records of replicas that are not members, and handles them like those of
     // a move that was cancelled.
-    for remnant in &remains.replicas {
-        mended.replicas.entry(remnant.replica).or_insert(active(remnant.node));
+    for remaining in &remains.replicas {
+        repaired.replicas.entry(remaining.replica).or_insert(active(remaining.node));
     }
     // A move that replaces another voter would wait for the lost one forever.
     let mut members =
-        remains.replicas.iter().flat_map(|remnant| remnant.membership.members.values());
+        remains.replicas.iter().flat_map(|remaining| remaining.membership.members.values());
     if is_rolled_back || members.any(|node| lost.contains(node)) {
-        mended.planned_move = None;
+        repaired.planned_move = None;
     }
-    mended
+    repaired
 }
 
 /// Returns the next ID that range 0 may allocate, given its `counter` and the `highest` ID that any

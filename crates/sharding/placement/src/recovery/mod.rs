@@ -9,16 +9,16 @@
 //!    those come back, and the coordinators of earlier attempts. They also *hold* the range: they
 //!    drop its Raft messages, so that its logs no longer change.
 //! 2. The replica on node 1 becomes the only member, and node 2 discards its replica.
-//! 3. The coordinator *mends* the cluster's metadata in range 0: it rewrites the records there to
+//! 3. The coordinator repairs the cluster's metadata in range 0: it rewrites the records there to
 //!    match the replicas that now exist.
 //! 4. Normal rebalancing adds further replicas.
 //!
 //! The progress of a recovery is not stored. The next step follows from what the remaining nodes
 //! report, so any node can continue it. `docs/internals/recovery.md` explains the protocol.
 //!
-//! * `fate` decides what happens to one range, given its `Remnant`s: the replicas that remain.
+//! * `fate` decides what happens to one range, given its remaining replicas.
 //! * `spans` works out which key hashes each range owns, if the nodes disagree about splits.
-//! * `mend` computes the new records for range 0.
+//! * `mend` computes the repaired records for range 0.
 //! * `step` chooses the coordinator's next action.
 //!
 //! Invariants:
@@ -26,7 +26,7 @@
 //!   range.
 //! * A range that was held once is always forced, and ends with the survivor as its only replica.
 //! * Replicas are discarded only after the survivor is durably the only member.
-//! * Range 0 is mended from the replicas, never the other way round.
+//! * Range 0 is repaired from the replicas, never the other way round.
 
 mod fate;
 mod mend;
@@ -35,5 +35,5 @@ mod step;
 
 pub use fate::{Condition, EntryId, Fate, RangeRemains, Remnant, Survivor};
 pub use mend::{mended_records, next_unused};
-pub use spans::{Holding, KnownRange, Portion, divide_ring};
+pub use spans::{Holding, KnownRange, RecoveredSpan, divide_ring};
 pub use step::{NodeFence, RecoveryStep, Situation, recovery_step};

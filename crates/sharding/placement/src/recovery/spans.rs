@@ -10,7 +10,7 @@
 //! survivor of range 1 has not applied that, and still has all of 0..100.
 //! * If range 2 has data left, the split stands.
 //! * If not, the survivor has the only copy of 50..100. The split is undone: range 1 gets 0..100 at
-//!   a higher epoch, and its [`Portion`] is *rejoined*.
+//!   a higher epoch, and its [`RecoveredSpan`] is *rejoined*.
 //!
 //! A range keeps the start of its span through all splits, and every span is a half of a wider one.
 //! So the algorithm starts with the whole ring, and halves it recursively wherever a split stands.
@@ -50,7 +50,7 @@ pub struct KnownRange {
 
 /// A span of the keyspace after the recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Portion {
+pub struct RecoveredSpan {
     pub span: Span,
     /// Its range; `None` if no remaining node knows that range.
     pub range: Option<RangeId>,
@@ -61,16 +61,16 @@ pub struct Portion {
 }
 
 /// Returns the spans of a keyspace by position; `None` if no series of splits explains `ranges`.
-pub fn divide_ring(mut ranges: Vec<KnownRange>) -> Option<Vec<Portion>> {
+pub fn divide_ring(mut ranges: Vec<KnownRange>) -> Option<Vec<RecoveredSpan>> {
     // Of several children with one span, all but the last belong to cancelled splits.
     ranges.sort_by_key(|one| (one.span.start, one.has_data(), !one.is_planned, one.id));
-    let mut portions = Vec::new();
-    divide(Span::ALL, &ranges, &mut portions)?;
-    let starts = portions.iter().map(|portion| portion.span.start);
-    let ends = portions.iter().map(|portion| portion.span.end);
+    let mut recovered_spans = Vec::new();
+    divide(Span::ALL, &ranges, &mut recovered_spans)?;
+    let starts = recovered_spans.iter().map(|recovered_span| recovered_span.span.start);
+    let ends = recovered_spans.iter().map(|recovered_span| recovered_span.span.end);
     // The top of the ring is 0.
     assert!(starts.chain([0]).eq([0].into_iter().chain(ends)), "the spans cover the ring once");
-    Some(portions)
+    Some(recovered_spans)
 }
 
 impl KnownRange {
@@ -80,21 +80,25 @@ impl KnownRange {
 }
 
 /// Divides `span`, in which `ranges` start. The depth is at most 32, as for [`Span::halves`].
-fn divide(span: Span, ranges: &[KnownRange], portions: &mut Vec<Portion>) -> Option<()> {
-    if let Some(portion) = undivided(span, ranges) {
-        portions.push(portion);
+fn divide(
+    span: Span,
+    ranges: &[KnownRange],
+    recovered_spans: &mut Vec<RecoveredSpan>,
+) -> Option<()> {
+    if let Some(recovered_span) = undivided(span, ranges) {
+        recovered_spans.push(recovered_span);
         return Some(());
     }
     let (lower, upper) = span.halves()?;
     let (below, above) =
         ranges.split_at(ranges.partition_point(|one| one.span.start < upper.start));
-    divide(lower, below, portions)?;
-    divide(upper, above, portions)
+    divide(lower, below, recovered_spans)?;
+    divide(upper, above, recovered_spans)
 }
 
-/// Returns the portion of `span`, unless it has to be divided. Its *owner* is the range that starts
+/// Returns `span` with its range, unless it has to be divided. Its *owner* is the range that starts
 /// where it starts. Its *parts* are the ranges that cover only some of it, and so prove a split.
-fn undivided(span: Span, ranges: &[KnownRange]) -> Option<Portion> {
+fn undivided(span: Span, ranges: &[KnownRange]) -> Option<RecoveredSpan> {
     let owner = ranges.iter().take_while(|one| one.span.start == span.start).last();
     if ranges.iter().any(|one| one.has_data() && Some(one) != owner) {
         return None;
@@ -102,23 +106,24 @@ fn undivided(span: Span, ranges: &[KnownRange]) -> Option<Portion> {
     let parts = ranges.iter().filter(|one| !one.is_planned && !one.span.covers(span));
     let newest_part = parts.map(|one| one.epoch).max();
     let Some(owner) = owner else {
-        let unknown = Portion { span, range: None, epoch: RangeEpoch(1), is_rejoined: false };
+        let unknown = RecoveredSpan { span, range: None, epoch: RangeEpoch(1), is_rejoined: false };
         return newest_part.is_none().then_some(unknown);
     };
-    let portion = |epoch, is_rejoined| Portion { span, range: Some(owner.id), epoch, is_rejoined };
+    let recovered_span =
+        |epoch, is_rejoined| RecoveredSpan { span, range: Some(owner.id), epoch, is_rejoined };
     match (newest_part, owner.holding) {
         (None, _) => {
             let splits = owner.span.width().ilog2().saturating_sub(span.width().ilog2());
-            Some(portion(RangeEpoch(owner.epoch.0 + u64::from(splits)), false))
+            Some(recovered_span(RangeEpoch(owner.epoch.0 + u64::from(splits)), false))
         }
         // An earlier recovery has undone the split: nothing else gives a range a higher epoch than
         // its parts.
         (Some(part), _) if owner.span == span && owner.epoch > part => {
-            Some(portion(owner.epoch, true))
+            Some(recovered_span(owner.epoch, true))
         }
         // The survivor has not applied the split, and no other range here has data: undo it.
         (Some(part), Holding::Survivor(held)) if held.covers(span) => {
-            Some(portion(RangeEpoch(part.max(owner.epoch).0 + 1), true))
+            Some(recovered_span(RangeEpoch(part.max(owner.epoch).0 + 1), true))
         }
         (Some(_), _) => None,
     }
@@ -152,15 +157,18 @@ mod tests {
     }
 
     fn check(ranges: &[KnownRange]) {
-        let portions = divide_ring(ranges.to_vec()).unwrap();
-        let end = portions.iter().fold(0, |end, portion| {
-            assert_eq!(portion.span.start, end, "{ranges:?}");
-            portion.span.end
+        let recovered_spans = divide_ring(ranges.to_vec()).unwrap();
+        let end = recovered_spans.iter().fold(0, |end, recovered_span| {
+            assert_eq!(recovered_span.span.start, end, "{ranges:?}");
+            recovered_span.span.end
         });
         assert_eq!(end, 0);
         let mut recovered = ranges.to_vec();
         for range in &mut recovered {
-            let Some(own) = portions.iter().find(|portion| portion.range == Some(range.id)) else {
+            let Some(own) = recovered_spans
+                .iter()
+                .find(|recovered_span| recovered_span.range == Some(range.id))
+            else {
                 assert!(!range.has_data(), "{ranges:?}");
                 continue;
             };
@@ -183,9 +191,9 @@ mod tests {
             }
             *range = known(range.id.0, own.span, own.epoch.0, Holding::Everything);
         }
-        let outline = |one: &Portion| (one.span, one.range, one.epoch);
+        let outline = |one: &RecoveredSpan| (one.span, one.range, one.epoch);
         let again = divide_ring(recovered).unwrap();
-        assert!(again.iter().map(outline).eq(portions.iter().map(outline)), "{ranges:?}");
+        assert!(again.iter().map(outline).eq(recovered_spans.iter().map(outline)), "{ranges:?}");
     }
 
     #[test]
@@ -208,8 +216,11 @@ mod tests {
         let planned =
             |id| KnownRange { is_planned: true, ..known(id, quarters(2, 4), 2, Holding::Nothing) };
         let owners = |parent| {
-            let portions = divide_ring(vec![planned(3), planned(2), parent]).unwrap();
-            portions.iter().map(|one| (one.range.unwrap().0, one.epoch.0)).collect::<Vec<_>>()
+            let recovered_spans = divide_ring(vec![planned(3), planned(2), parent]).unwrap();
+            recovered_spans
+                .iter()
+                .map(|one| (one.range.unwrap().0, one.epoch.0))
+                .collect::<Vec<_>>()
         };
         assert_eq!(owners(known(1, Span::ALL, 1, Holding::Everything)), [(1, 1)]);
         assert_eq!(owners(known(1, quarters(0, 2), 2, Holding::Everything)), [(1, 2), (3, 2)]);

@@ -10,7 +10,7 @@
 //!    Raft messages of these ranges, and reject the steps of other attempts.
 //! 2. The replica on node 1, the *survivor*, is *forced*: it becomes the only member of its range.
 //! 3. The replica on node 2 is destroyed.
-//! 4. Range 0, which stores the cluster's metadata, is *mended*: updated to match the rebuilt
+//! 4. Range 0, which stores the cluster's metadata, is updated to match the rebuilt
 //!    range. The nodes are then *released*, and delete their fences.
 //!
 //! A range is *in need* unless its remaining replicas have a quorum. The first row that fits is
@@ -25,7 +25,7 @@
 //! | 5 | a survivor that is not the only member | force it |
 //! | 6 | another replica of a forced range, or any of a range without a survivor | discard it |
 //! | 7 | a range without a survivor | create it again |
-//! | 8 | nothing else | mend range 0, and release the nodes once nothing is left to mend |
+//! | 8 | nothing else | repair range 0, and release the nodes once nothing is left to repair |
 //!
 //! A range's `Fate` follows from its remaining replicas (`RangeRemains`). It is `Healthy` (they
 //! have a quorum), `Force` (still to be forced), `Forced` (already done), `NoSurvivor`, or
@@ -83,8 +83,8 @@ pub enum RecoveryStep {
     Discard(Vec<(RangeId, NodeId, ReplicaId)>),
     /// Create these ranges again, each with one empty replica.
     Recreate(Vec<RangeId>),
-    /// Write the records of [`mended_records`](super::mended_records), provided that no decision
-    /// was made since range 0 was read.
+    /// Write the records of [`repaired_records`](super::repaired_records), provided that no
+    /// decision was made since range 0 was read.
     Mend,
 }
 
@@ -145,8 +145,8 @@ fn rebuild(situation: &Situation<'_>, fates: &BTreeMap<RangeId, Fate>) -> Option
             _ => continue,
         };
         let replicas = situation.ranges.get(id).into_iter().flat_map(|range| &range.replicas);
-        let others = replicas.filter(|remnant| Some(remnant.replica) != kept);
-        discarded.extend(others.map(|remnant| (*id, remnant.node, remnant.replica)));
+        let others = replicas.filter(|remaining| Some(remaining.replica) != kept);
+        discarded.extend(others.map(|remaining| (*id, remaining.node, remaining.replica)));
         missing.extend(kept.is_none().then_some(*id));
     }
     if !discarded.is_empty() {

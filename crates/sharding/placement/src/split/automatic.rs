@@ -52,7 +52,6 @@ pub(super) struct ClusterStats {
 impl ClusterStats {
     pub fn new(view: &ClusterView, idlest_busy_milli: Option<u32>) -> Self {
         let nodes = view.nodes.values().filter(|node| node.takes_replicas(view.dead_after)).count();
-        // `copy` is the range's membership as the cluster's metadata records it.
         let stored = |range: &Range| {
             range.bytes.unwrap_or_default().saturating_mul(range.copy.members.len() as u64)
         };

@@ -95,7 +95,7 @@ fn a_third_node_is_asked_for_only_if_there_is_none() {
     assert_eq!(reason(&cluster), Reason::NodeIsJoining(third));
     cluster.node_mut(3).state = NodeState::Active;
     cluster.node_mut(3).silent_for = Duration::from_secs(1);
-    assert_eq!(reason(&cluster), Reason::TargetIsSilent(third));
+    assert_eq!(reason(&cluster), Reason::TargetIsUnreachable(third));
     cluster.node_mut(3).silent_for = DEAD_AFTER_DEFAULT;
     assert_eq!(reason(&cluster), Reason::NodeIsDown(third));
     cluster.node_mut(3).silent_for = Duration::ZERO;

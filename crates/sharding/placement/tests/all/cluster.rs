@@ -15,6 +15,11 @@ pub const GIB: u64 = 1 << 30;
 /// More rounds than any test needs to become calm.
 const ROUNDS_MAX: usize = 2_000;
 
+/// A range with these members, and defaults for everything else.
+pub fn range_with(members: Membership) -> Range {
+    Range { copy: members, ..Range::default() }
+}
+
 /// A node in `zone` that takes replicas.
 pub fn node(zone: &str, weight_milli: u32) -> Node {
     Node {

@@ -159,7 +159,7 @@ fn voters_change_once_newcomers_are_fresh_and_enough_others_answer() {
     let gone = view().peer(4, |peer| peer.connected_for = None);
     assert_eq!(gone.step(), MoveStep::Wait(Reason::Disconnected(ReplicaId(4))));
     let silent = view().peer(2, |peer| peer.connected_for = None);
-    let reason = Reason::VotersAreSilent { answering: 1, needed: 2 };
+    let reason = Reason::VotersAreUnreachable { answering: 1, needed: 2 };
     assert_eq!(silent.step(), MoveStep::Wait(reason));
 }
 
@@ -168,7 +168,7 @@ fn a_voter_leaves_without_a_successor_only_if_those_that_stay_can_decide() {
     let view = || View::new(&[1, 2, 3], &[]).planned_move(&[], &[2], 5);
     assert_eq!(view().step(), MoveStep::ChangeVoters(ids(&[1, 3])));
     let silent = view().peer(3, |peer| peer.connected_for = None);
-    let reason = Reason::VotersAreSilent { answering: 1, needed: 2 };
+    let reason = Reason::VotersAreUnreachable { answering: 1, needed: 2 };
     assert_eq!(silent.step(), MoveStep::Wait(reason), "replica 2 still votes");
     let pair = View::new(&[1, 2], &[])
         .planned_move(&[], &[2], 5)
@@ -183,7 +183,7 @@ fn one_voter_never_becomes_two_and_newcomers_prove_themselves_for_a_minute() {
     let three = || View::new(&[1], &[2, 3]).planned_move(&[2, 3], &[], 4);
     assert_eq!(three().step(), MoveStep::ChangeVoters(ids(&[1, 2, 3])));
     let new = three().peer(3, |peer| peer.connected_for = Some(Duration::from_secs(59)));
-    assert_eq!(new.step(), MoveStep::Wait(Reason::Unproven(ReplicaId(3))));
+    assert_eq!(new.step(), MoveStep::Wait(Reason::RecentlyConnected(ReplicaId(3))));
 }
 
 #[test]

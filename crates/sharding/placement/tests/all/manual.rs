@@ -30,7 +30,7 @@ fn an_operator_moves_a_replica_to_a_given_node_or_to_the_best() {
         assert!(records.contains_key(&cluster.view.next_replica));
         cluster.range_mut(1).records.planned_move = Some(planned_move);
         let again = manual_move(&cluster.view, RANGE, NodeId(1), None);
-        assert_eq!(again, Err(CannotMove::Moves(RANGE)));
+        assert_eq!(again, Err(CannotMove::AlreadyMoving(RANGE)));
         cluster.range_mut(1).records.planned_move = None;
     }
 }
@@ -44,14 +44,14 @@ fn an_order_that_cannot_succeed_is_refused() {
     assert_eq!(ordered(&cluster, 4, 1), CannotMove::NoReplica(RANGE, NodeId(4)));
     assert_eq!(ordered(&cluster, 1, 3), CannotMove::Occupied(RANGE, NodeId(3)));
     assert_eq!(ordered(&cluster, 2, 4), CannotMove::FewerZones(RANGE, NodeId(4)));
-    assert_eq!(ordered(&cluster, 1, 9), CannotMove::TakesNone(NodeId(9)));
+    assert_eq!(ordered(&cluster, 1, 9), CannotMove::AcceptsNoReplicas(NodeId(9)));
     cluster.node_mut(4).room_bytes = GIB;
     let refusal = ordered(&cluster, 1, 4);
     assert_eq!(refusal, CannotMove::Range(RANGE, Reason::NoRoom(NodeId(4))));
     let expected = "range 1 cannot be moved: node 4 lacks disk space for the range";
     assert_eq!(refusal.to_string(), expected, "numbers as in the tables");
     cluster.node_mut(4).state = NodeState::Draining;
-    assert_eq!(ordered(&cluster, 1, 4), CannotMove::TakesNone(NodeId(4)));
+    assert_eq!(ordered(&cluster, 1, 4), CannotMove::AcceptsNoReplicas(NodeId(4)));
     let missing = manual_move(&cluster.view, RangeId(7), NodeId(1), None);
     assert_eq!(missing, Err(CannotMove::NoRange(RangeId(7))));
 }

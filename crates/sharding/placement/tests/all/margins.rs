@@ -226,7 +226,7 @@ fn successor_takes_healthy_replicas_once_its_predecessor_is_removed() {
     let mut cluster = without_two_volumes();
     let range = RangeId(100);
     cluster.found(range, &[1, 2, 3].map(NodeId), 3, 0);
-    let reason = Reason::Succeeds { node: NodeId(6), predecessor: NodeId(4) };
+    let reason = Reason::ReplacesNode { node: NodeId(6), predecessor: NodeId(4) };
     let moved = |all: &Cluster| manual_move(&all.view, range, NodeId(1), Some(NodeId(6)));
     assert_eq!(moved(&cluster), Err(CannotMove::Range(range, reason)));
     cluster.node_mut(4).state = NodeState::Removed;

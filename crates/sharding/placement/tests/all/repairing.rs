@@ -62,13 +62,13 @@ fn no_node_is_replaced_that_others_reach_or_that_is_maintained_or_in_a_minority(
     cluster.found(RangeId(2), &[NodeId(4)], 1, GIB);
     silence(&mut cluster, 3, DEAD_AFTER_DEFAULT);
     cluster.node_mut(3).is_heard_by_others = true;
-    assert_eq!(waits(&cluster, 1), Some(Reason::OthersReach(NodeId(3))));
+    assert_eq!(waits(&cluster, 1), Some(Reason::ReachableFromOthers(NodeId(3))));
     cluster.node_mut(3).is_heard_by_others = false;
     cluster.node_mut(3).maintained_until = Some(cluster.view.now + Duration::from_secs(1));
     assert_eq!(waits(&cluster, 1), Some(Reason::Maintained(NodeId(3))));
     cluster.view.now += Duration::from_secs(1);
     silence(&mut cluster, 4, Duration::from_secs(10));
-    assert_eq!(waits(&cluster, 1), Some(Reason::MostNodesAreSilent));
+    assert_eq!(waits(&cluster, 1), Some(Reason::MostNodesAreUnreachable));
     silence(&mut cluster, 4, Duration::ZERO);
     assert_eq!(
         planned_move(&plan_moves(&cluster.view)).map(|planned_move| planned_move.cause),
@@ -355,7 +355,7 @@ fn a_range_waits_for_the_only_node_that_could_take_it_and_says_so() {
     let mut cluster = one_range(4);
     cluster.node_mut(3).state = NodeState::Draining;
     silence(&mut cluster, 4, Duration::from_secs(1));
-    assert_eq!(waits(&cluster, 1), Some(Reason::TargetIsSilent(NodeId(4))));
+    assert_eq!(waits(&cluster, 1), Some(Reason::TargetIsUnreachable(NodeId(4))));
     silence(&mut cluster, 4, Duration::ZERO);
     cluster.settle();
     assert_eq!(cluster.hosts(1), [1, 2, 4].into());

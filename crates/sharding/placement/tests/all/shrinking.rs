@@ -82,7 +82,7 @@ proptest! {
         prop_assert_eq!(answer.is_ok(), is_empty, "{:?}: {:?}", answer, plan.waiting);
         let waiting: BTreeSet<_> = plan.waiting.keys().collect();
         let stuck = cluster.view.ranges.iter();
-        let stuck = stuck.filter(|(_, range)| range.copy.members.values().any(|n| *n == leaving));
+        let stuck = stuck.filter(|(_, r)| r.copy.members.values().any(|n| *n == leaving));
         for (id, _) in stuck {
             prop_assert!(waiting.contains(id), "{} has no reason", id);
         }

@@ -11,6 +11,7 @@ use holdfast_placement::{
 
 use super::raft::Replica;
 use super::world::{Flaw, RANGE, World};
+use crate::cluster::range_with;
 
 impl World {
     /// Whether the loops that move and destroy replicas run on `node`.
@@ -70,9 +71,8 @@ impl World {
         };
         let range = placement::Range {
             replicas_wanted: self.replicas_wanted,
-            copy: self.system.copy.1.clone(),
             records: self.system.records.clone(),
-            ..placement::Range::default()
+            ..range_with(self.system.copy.1.clone())
         };
         ClusterView {
             nodes: self.nodes.keys().map(node).collect(),

@@ -1,5 +1,5 @@
-//! Decides which unreachable (*silent*) nodes have their replicas replaced now, and why the others
-//! have to wait.
+//! Decides which unreachable nodes have their replicas replaced now, and why the others have to
+//! wait.
 //!
 //! A node is *dead* once no node has reached it for `dead_after` (5 minutes by default), or it was
 //! removed. A dead node is *lost*, and due for replacement, unless an operator has announced its
@@ -11,11 +11,8 @@
 //! its own side. A node that responds, but whose logs have not advanced for `dead_after`, is
 //! *stalled*. Outside maintenance it is *stuck*, and its replicas are replaced too.
 //!
-//! The *planner* decides replica moves from a `ClusterView`, its snapshot of the cluster. In that
-//! view, a range (shard) has a `copy`, the Raft membership that its leader last published, and
-//! `records`, the stored metadata of its replicas and of its pending move, if any. `Loads` has the
-//! load of each node, and `candidates` finds the nodes that could take a replica. A `Reason` tells
-//! the operator why a replacement waits.
+//! The *planner* decides replica moves from a `ClusterView`, its snapshot of the nodes and ranges
+//! (shards). A `Reason` tells the operator why a replacement waits.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,14 +21,14 @@ use std::time::Duration;
 use holdfast_model::NodeId;
 
 use crate::choice::{any_node, candidates};
-use crate::loads::Loads;
+use crate::loads::NodeLoads;
 use crate::{ClusterView, Node, NodeState, Reason};
 
-/// Returns the silent nodes whose replicas are replaced now: one node, or the nodes of one zone.
-/// There are none unless [`most_reachable`].
+/// Returns the unreachable nodes whose replicas are replaced now: one node, or the nodes of one
+/// zone. There are none unless [`most_reachable`].
 pub(crate) fn replaced(
     view: &ClusterView,
-    loads: &Loads,
+    loads: &NodeLoads,
     most_reachable: bool,
 ) -> BTreeSet<NodeId> {
     if !most_reachable {
@@ -45,12 +42,12 @@ pub(crate) fn replaced(
             groups.entry((&node.zone, alone)).or_default().insert(*id);
         }
     }
-    let silence = |nodes: &BTreeSet<NodeId>| -> Duration {
+    let downtime = |nodes: &BTreeSet<NodeId>| -> Duration {
         let of_node = |id| view.nodes.get(id).map_or(Duration::ZERO, |node| node.silent_for);
         nodes.iter().map(of_node).max().unwrap_or_default()
     };
     let mut groups: Vec<BTreeSet<NodeId>> = groups.into_values().collect();
-    groups.sort_by_key(|nodes| Reverse(silence(nodes)));
+    groups.sort_by_key(|nodes| Reverse(downtime(nodes)));
     // A group that cannot be replaced does not block the others.
     // Prefer a group with a replica that can move. Otherwise take one that has any replica.
     let helped = groups.iter().find(|nodes| holds_ranges(view, loads, nodes, true));
@@ -62,7 +59,7 @@ pub(crate) fn replaced(
 /// another node could replace, or that are being replaced. That excludes ranges without a majority.
 fn holds_ranges(
     view: &ClusterView,
-    loads: &Loads,
+    loads: &NodeLoads,
     nodes: &BTreeSet<NodeId>,
     replaceable: bool,
 ) -> bool {
@@ -77,24 +74,24 @@ fn holds_ranges(
     })
 }
 
-/// Whether the planner reaches a majority of the active and draining nodes. Silent nodes without
-/// replicas do not count, because a node leaves one behind each time it is wiped. Cost: a scan of
-/// all ranges for each silent node, so a plan calls it once.
+/// Whether the planner reaches a majority of the active and draining nodes. Unreachable nodes
+/// without replicas do not count, because a node leaves one behind each time it is wiped. Cost: a
+/// scan of all ranges for each unreachable node, so a plan calls it once.
 pub(crate) fn most_reachable(view: &ClusterView) -> bool {
     let works = |node: &Node| matches!(node.state, NodeState::Active | NodeState::Draining);
     let has_replicas = |id: &NodeId| {
         let mut ranges = view.ranges.values();
         ranges.any(|range| range.copy.members.values().any(|host| host == id))
     };
-    let (mut reachable, mut silent) = (0, 0);
+    let (mut reachable, mut unreachable) = (0, 0);
     for (id, node) in view.nodes.iter().filter(|(_, node)| works(node)) {
         if node.silent_for.is_zero() {
             reachable += 1;
         } else if has_replicas(id) {
-            silent += 1;
+            unreachable += 1;
         }
     }
-    reachable > silent
+    reachable > unreachable
 }
 
 /// Whether `node` is dead, and not only under maintenance.
@@ -112,7 +109,8 @@ fn is_maintained(node: &Node, now: Duration) -> bool {
     node.maintained_until.is_some_and(|until| now < until)
 }
 
-/// Returns why `id`, silent for long enough, is not replaced now; `None` if it is not silent.
+/// Returns why node `id` is not replaced now; `None` unless it has been unreachable for
+/// `dead_after`.
 pub(crate) fn reason_to_wait(
     view: &ClusterView,
     id: NodeId,
@@ -123,11 +121,11 @@ pub(crate) fn reason_to_wait(
         return None;
     }
     Some(if node.is_heard_by_others {
-        Reason::OthersReach(id)
+        Reason::ReachableFromOthers(id)
     } else if is_maintained(node, view.now) {
         Reason::Maintained(id)
     } else if !most_reachable {
-        Reason::MostNodesAreSilent
+        Reason::MostNodesAreUnreachable
     } else {
         Reason::AnotherIsReplacedFirst
     })

@@ -1,17 +1,15 @@
-//! Chooses the initial nodes (*homes*) of new ranges (shards), such that no balancing is needed
-//! afterwards.
+//! Chooses the initial nodes of new ranges (shards), such that no balancing is needed afterwards.
 //!
-//! `Loads` has the load of every node, and `Spread` counts the new replicas on each, to distribute
-//! them evenly. A node `stays` if it is active and not leaving, and `syncs` if it responds and its
-//! logs advance.
+//! `NodeLoads` has the load of every node, and `KeyspaceSpread` counts the new replicas on each, to
+//! distribute them evenly. A node `stays` if it is active and not leaving.
 
 use std::collections::BTreeMap;
 
 use holdfast_model::{NodeId, RangeId};
 
 use crate::choice::{any_node, candidates, least_loaded};
-use crate::loads::Loads;
-use crate::spread::Spread;
+use crate::loads::NodeLoads;
+use crate::spread::KeyspaceSpread;
 use crate::vote::majority;
 use crate::{ClusterView, Node, Range};
 
@@ -31,9 +29,9 @@ use crate::{ClusterView, Node, Range};
 /// A range without any node is left out.
 pub fn homes(view: &ClusterView, ranges: &[(RangeId, usize)]) -> BTreeMap<RangeId, Vec<NodeId>> {
     // Three sets of candidates: `preferred` nodes, `all` that stay, and the `reachable` ones.
-    let mut preferred = Loads::new(view);
-    // A node is *settled* unless it has taken over the address of a member that is not removed yet.
-    preferred.nodes.iter_mut().for_each(|load| load.takes_replicas &= load.is_settled());
+    let mut preferred = NodeLoads::new(view);
+    // A node's *predecessor* is a member whose address it has taken, and that is not removed yet.
+    preferred.nodes.iter_mut().for_each(|load| load.takes_replicas &= load.has_no_predecessor());
     let only = |takes: fn(&Node) -> bool| {
         let mut loads = preferred.clone();
         for load in &mut loads.nodes {
@@ -41,19 +39,20 @@ pub fn homes(view: &ClusterView, ranges: &[(RangeId, usize)]) -> BTreeMap<RangeI
         }
         loads
     };
-    let mut reachable = only(|node| node.stays() && node.syncs());
+    let mut reachable = only(|node| node.stays() && node.is_replicating());
     let mut all = only(Node::stays);
     // As a last resort, a full disk does not exclude a node.
     all.nodes.iter_mut().for_each(|load| load.free_bytes = u64::MAX);
     let recipients = all.nodes.iter().filter(|load| load.takes_replicas).count();
     let replicas = ranges.iter().map(|(_, wanted)| recipients.min(*wanted)).sum();
-    let mut spread = Spread::new(view.nodes.len(), replicas, 0.0);
+    let mut spread = KeyspaceSpread::new(view.nodes.len(), replicas, 0.0);
     let mut homes = BTreeMap::new();
     for (id, wanted) in ranges {
         let mut nodes = Vec::new();
         fill(&mut nodes, &preferred, &spread, *id, *wanted);
         fill(&mut nodes, &all, &spread, *id, *wanted);
-        let is_reachable = |node: &&NodeId| preferred.get(**node).is_some_and(|load| load.syncs);
+        let is_reachable =
+            |node: &&NodeId| preferred.get(**node).is_some_and(|load| load.is_replicating);
         if nodes.iter().filter(is_reachable).count() < majority(nodes.len()) {
             nodes.clear();
             fill(&mut nodes, &reachable, &spread, *id, *wanted);
@@ -73,14 +72,20 @@ pub fn homes(view: &ClusterView, ranges: &[(RangeId, usize)]) -> BTreeMap<RangeI
 }
 
 /// Adds nodes for a new range until there are `wanted` or no more, the reachable ones first.
-fn fill(nodes: &mut Vec<NodeId>, loads: &Loads, spread: &Spread, id: RangeId, wanted: usize) {
+fn fill(
+    nodes: &mut Vec<NodeId>,
+    loads: &NodeLoads,
+    spread: &KeyspaceSpread,
+    id: RangeId,
+    wanted: usize,
+) {
     let empty = Range::default();
     while nodes.len() < wanted {
         let mut found = candidates(loads, &empty, nodes, any_node).unwrap_or_default();
-        let is_any_reachable = found.iter().any(|load| load.syncs);
-        found.retain(|load| load.syncs || !is_any_reachable);
+        let is_any_reachable = found.iter().any(|load| load.is_replicating);
+        found.retain(|load| load.is_replicating || !is_any_reachable);
         // Keep the nodes with priority: those in the zones that lack the most replicas come first.
-        spread.keep_first(&mut found);
+        spread.keep_highest_priority(&mut found);
         let Some(node) = least_loaded(loads, id, &empty, found.into_iter()) else { return };
         nodes.push(node);
     }
