@@ -8,7 +8,7 @@ use futures_util::stream::FuturesUnordered;
 use crate::{Elapsed, timeout};
 
 /// Time without any response after which the limit is raised.
-const STUCK: Duration = Duration::from_secs(2);
+const STUCK_AFTER: Duration = Duration::from_secs(2);
 
 /// Awaits `requests`, `at_once` of them at a time, and returns their results in order of
 /// completion.
@@ -28,7 +28,7 @@ pub async fn few_at_once<F: Future>(
         {
             in_flight.push(request);
         }
-        match timeout(STUCK, in_flight.next()).await {
+        match timeout(STUCK_AFTER, in_flight.next()).await {
             Ok(Some(result)) => results.push(result),
             Ok(None) => return results,
             Err(Elapsed) => at_once = more(at_once),

@@ -1,10 +1,11 @@
 //! Tasks, timers, threads and the network, behind interfaces that a simulation can replace.
 //!
 //! Owns: spawning ([`spawn`], [`Tasks`], [`Reactors`]), waiting ([`sleep`], [`timeout`],
-//! [`interval`], [`Deadline`], [`Backoff`], [`few_at_once`], [`apart()`], [`step_aside`]), polling
-//! many streams in one task ([`ReadyQueue`], [`FairStreams`]), OS threads ([`thread()`], [`Pool`],
-//! and [`Workers`], which a simulation replaces), connections ([`net`]), TLS ([`tls`]), the
-//! containment of panics ([`request`]), and the time that requests spend waiting ([`stages`]).
+//! [`interval`], [`Deadline`], [`Backoff`], [`join_limited`], [`out_of_line()`],
+//! [`throttled_step`]), polling many streams in one task ([`ReadyQueue`], [`FairStreams`]), OS
+//! threads ([`thread()`], [`Pool`], and [`Workers`], which a simulation replaces), connections
+//! ([`net`]), TLS ([`tls`]), the containment of panics ([`request`]), and the time that requests
+//! spend waiting ([`stages`]).
 //! Must never know: files other than certificates, storage, what travels over a connection.
 //! Invariants:
 //! * Nothing below `server` and `cli` calls bare tokio spawn, time or net; so a simulation that
@@ -15,13 +16,13 @@
 
 mod address;
 mod affinity;
-mod apart;
 mod backoff;
-mod carrier;
+mod byte_stream;
 mod fair_streams;
 mod few;
 mod names;
 pub mod net;
+mod out_of_line;
 mod pool;
 mod priority;
 mod reactors;
@@ -36,11 +37,11 @@ mod workers;
 mod write_buffer;
 
 pub use affinity::Affinity;
-pub use apart::apart;
 pub use backoff::{Backoff, jitter};
 pub use fair_streams::FairStreams;
 pub use few::few_at_once;
 pub use net::BoxFuture;
+pub use out_of_line::apart;
 pub use pool::{CallerInterest, Pool, PoolError};
 pub use priority::Priority;
 pub use reactors::Reactors;

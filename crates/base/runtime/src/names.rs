@@ -33,7 +33,7 @@ type LookUp = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 
 /// The cached addresses of one name, and the callers that wait for it.
 #[derive(Default)]
-struct Name {
+struct CacheEntry {
     found: Option<(Instant, Vec<SocketAddr>)>,
     is_in_flight: bool,
     waiting: Vec<oneshot::Sender<LookupResult>>,
@@ -41,19 +41,19 @@ struct Name {
 
 #[derive(Default)]
 struct Lookups {
-    names: BTreeMap<String, Name>,
+    names: BTreeMap<String, CacheEntry>,
     queue: VecDeque<String>,
     threads: usize,
 }
 
 /// Looks names up and caches them. Clones share one cache.
 #[derive(Clone)]
-pub(crate) struct Names {
+pub(crate) struct DnsCache {
     state: Arc<Mutex<Lookups>>,
     look_up: Arc<LookUp>,
 }
 
-impl Names {
+impl DnsCache {
     /// Creates a cache of the names that the system resolves.
     pub(crate) fn of_system() -> Self {
         Self::with(|name| Ok(name.to_socket_addrs()?.collect()))
@@ -175,7 +175,7 @@ mod tests {
         let (answers, received) = mpsc::channel::<io::Result<Vec<SocketAddr>>>();
         let (received, lookup) = (Mutex::new(received), Arc::new(AtomicUsize::new(0)));
         let count = lookup.clone();
-        let names = Names::with(move |_| {
+        let names = DnsCache::with(move |_| {
             count.fetch_add(1, Ordering::Relaxed);
             received.lock().recv().unwrap()
         });
@@ -197,7 +197,7 @@ mod tests {
     async fn names_are_looked_up_by_a_few_threads() {
         let (running, most) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
         let seen = most.clone();
-        let names = Names::with(move |name| {
+        let names = DnsCache::with(move |name| {
             let now = running.fetch_add(1, Ordering::AcqRel) + 1;
             seen.fetch_max(now, Ordering::AcqRel);
             std::thread::yield_now();

@@ -24,14 +24,14 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use crate::carrier::Carrier;
-use crate::names::Names;
+use crate::byte_stream::ByteStream;
+use crate::names::DnsCache;
 use crate::tls::{self, Proven, ServerTls, Tenancy};
 use crate::write_buffer::WriteBuffer;
 use crate::{Affinity, Elapsed, sleep, spawn, timeout};
 
 pub use crate::address::check_reachable;
-pub use crate::carrier::Transport;
+pub use crate::byte_stream::Transport;
 
 /// Pause before the next accept after one failed for lack of descriptors or memory.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
@@ -82,25 +82,25 @@ pub trait Listener: Send + Sync + Debug {
 #[derive(Debug)]
 pub struct Stream {
     /// The underlying byte stream: TCP, TLS or simulated.
-    carrier: Carrier,
+    byte_stream: ByteStream,
     /// Bytes that were written and not flushed yet.
     held: WriteBuffer,
     ends: Ends,
     /// The tenant that the TLS handshake has selected.
     tenancy: Option<Arc<Tenancy>>,
     /// Set while the connection must still send the HTTP/2 preface in time.
-    opening: Option<Opening>,
+    opening: Option<PendingPreface>,
     /// Names the thread to which the socket should move; `None` once it has moved.
     affinity: Option<Affinity>,
 }
 
 /// The state of a connection on which the HTTP/2 preface has not arrived completely.
-struct Opening {
+struct PendingPreface {
     missing_bytes: usize,
     expiry: BoxFuture<'static, ()>,
 }
 
-impl Debug for Opening {
+impl Debug for PendingPreface {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Opening({} bytes missing)", self.missing_bytes)
     }
@@ -166,12 +166,12 @@ impl ConnectionInfo {
 impl Stream {
     /// Creates a connection over a transport other than the machine's TCP.
     pub fn other(transport: impl Transport + 'static, ends: Ends) -> Self {
-        Self::of(Carrier::Other(Box::new(transport)), ends)
+        Self::of(ByteStream::Other(Box::new(transport)), ends)
     }
 
-    pub(crate) fn of(carrier: Carrier, ends: Ends) -> Self {
+    pub(crate) fn of(byte_stream: ByteStream, ends: Ends) -> Self {
         Self {
-            carrier,
+            byte_stream,
             held: WriteBuffer::default(),
             ends,
             tenancy: None,
@@ -181,8 +181,8 @@ impl Stream {
     }
 
     /// Splits a connection on which nothing has been written into its transport and its ends.
-    pub(crate) fn into_parts(self) -> (Carrier, Ends) {
-        (self.carrier, self.ends)
+    pub(crate) fn into_parts(self) -> (ByteStream, Ends) {
+        (self.byte_stream, self.ends)
     }
 
     /// Performs the TLS handshake of an accepted connection, before which nothing can be read or
@@ -193,10 +193,11 @@ impl Stream {
     /// The other end has disconnected, or was refused. That has been logged.
     pub fn established(self) -> BoxFuture<'static, io::Result<Self>> {
         Box::pin(async move {
-            match self.carrier {
-                Carrier::Waiting(carrier, tls) => {
-                    let (carrier, ends, tenancy) = tls.establish(*carrier, self.ends).await?;
-                    Ok(Self { carrier, ends, tenancy, ..self })
+            match self.byte_stream {
+                ByteStream::BeforeHandshake(byte_stream, tls) => {
+                    let (byte_stream, ends, tenancy) =
+                        tls.establish(*byte_stream, self.ends).await?;
+                    Ok(Self { byte_stream, ends, tenancy, ..self })
                 }
                 _ => Ok(self),
             }
@@ -205,7 +206,7 @@ impl Stream {
 
     /// Makes the first use of an accepted connection wait for a handshake.
     pub(crate) fn waiting_for(self, tls: ServerTls) -> Self {
-        Self { carrier: Carrier::Waiting(Box::new(self.carrier), tls), ..self }
+        Self { byte_stream: ByteStream::BeforeHandshake(Box::new(self.byte_stream), tls), ..self }
     }
 
     /// Fails the first read that has to wait once `expiry` has completed, unless the HTTP/2 preface
@@ -214,7 +215,7 @@ impl Stream {
     #[must_use]
     pub fn opened_within(mut self, expiry: impl Future<Output = ()> + Send + 'static) -> Self {
         let expiry = Box::pin(expiry);
-        self.opening = Some(Opening { missing_bytes: PREFACE_BYTES, expiry });
+        self.opening = Some(PendingPreface { missing_bytes: PREFACE_BYTES, expiry });
         self
     }
 
@@ -245,7 +246,7 @@ impl Stream {
         #[cfg(target_os = "linux")]
         sockopt::set_tcp_user_timeout(&stream, USER_TIMEOUT.as_millis() as u32)?;
         let ends = Ends::plain(stream.local_addr()?, stream.peer_addr()?);
-        Ok(Self::of(Carrier::Tcp(stream), ends))
+        Ok(Self::of(ByteStream::Tcp(stream), ends))
     }
 }
 
@@ -255,24 +256,24 @@ impl AsyncRead for Stream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Self { carrier, opening, ends, affinity, .. } = self.get_mut();
+        let Self { byte_stream, opening, ends, affinity, .. } = self.get_mut();
         if let Some(reactor) = affinity.as_ref().and_then(Affinity::reactor).cloned() {
             *affinity = None;
             let _entered = reactor.enter();
             // After a failure, the previous reactor continues to report the socket's events.
-            let _ = carrier.register();
+            let _ = byte_stream.register();
             // A pending write has to wait for the new registration.
             context.waker().wake_by_ref();
         }
         let before = buffer.filled().len();
-        let read = Pin::new(carrier).poll_read(context, buffer);
+        let read = Pin::new(byte_stream).poll_read(context, buffer);
         let Some(waiting) = opening else { return read };
         let received = buffer.filled().len() - before;
         if let Some(first) = buffer.filled().get(before)
             && waiting.missing_bytes == PREFACE_BYTES
             && !ends.is_encrypted
         {
-            tls::note_stray(ends.remote, *first);
+            tls::log_unexpected_tls(ends.remote, *first);
         }
         waiting.missing_bytes = waiting.missing_bytes.saturating_sub(received);
         if waiting.missing_bytes == 0 {
@@ -292,20 +293,20 @@ impl AsyncWrite for Stream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let Self { carrier, held, .. } = self.get_mut();
-        held.poll_write(carrier, context, bytes)
+        let Self { byte_stream, held, .. } = self.get_mut();
+        held.poll_write(byte_stream, context, bytes)
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Self { carrier, held, .. } = self.get_mut();
-        ready!(held.poll_flush(carrier, context))?;
-        Pin::new(carrier).poll_flush(context)
+        let Self { byte_stream, held, .. } = self.get_mut();
+        ready!(held.poll_flush(byte_stream, context))?;
+        Pin::new(byte_stream).poll_flush(context)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Self { carrier, held, .. } = self.get_mut();
-        ready!(held.poll_flush(carrier, context))?;
-        Pin::new(carrier).poll_shutdown(context)
+        let Self { byte_stream, held, .. } = self.get_mut();
+        ready!(held.poll_flush(byte_stream, context))?;
+        Pin::new(byte_stream).poll_shutdown(context)
     }
 }
 
@@ -318,7 +319,7 @@ impl Connected for Stream {
 }
 
 /// The names that this process has looked up.
-static NAMES: OnceLock<Names> = OnceLock::new();
+static DNS_CACHE: OnceLock<DnsCache> = OnceLock::new();
 
 /// Connects to the first of `addresses` that responds. The attempts start [`ATTEMPT_DELAY`] apart
 /// and overlap, so if IPv6 is unreachable, IPv4 is tried within any sensible timeout.
@@ -366,7 +367,7 @@ impl Net for RealNet {
         Box::pin(async move {
             let addresses = match address.parse() {
                 Ok(address) => vec![address],
-                Err(_) => NAMES.get_or_init(Names::of_system).addresses(address).await?,
+                Err(_) => DNS_CACHE.get_or_init(DnsCache::of_system).addresses(address).await?,
             };
             Stream::tcp(first_of(addresses, TcpStream::connect::<SocketAddr>).await?)
         })
@@ -409,8 +410,8 @@ pub fn established<T: Send>(
     handshakes_max: usize,
 ) -> impl futures_util::Stream<Item = (Stream, T)> + Send {
     let begun = accepted.map(|(stream, with)| async move {
-        let stream = match stream.carrier {
-            Carrier::Waiting(..) => {
+        let stream = match stream.byte_stream {
+            ByteStream::BeforeHandshake(..) => {
                 // Ends with the port.
                 AbortOnDropHandle::new(spawn(stream.established())).await.ok()?.ok()?
             }
@@ -488,7 +489,9 @@ mod tests {
         let address = listener.local_address().to_string();
         let _near = RealNet.connect(&address).await.unwrap();
         let accepted = listener.accept().await.unwrap();
-        let Carrier::Tcp(stream) = &accepted.carrier else { panic!("real connections are TCP") };
+        let ByteStream::Tcp(stream) = &accepted.byte_stream else {
+            panic!("real connections are TCP")
+        };
         assert!(sockopt::socket_keepalive(stream).unwrap());
         assert_eq!(sockopt::tcp_keepidle(stream).unwrap(), KEEPALIVE_IDLE);
         assert_eq!(

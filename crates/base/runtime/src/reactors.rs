@@ -120,12 +120,12 @@ impl Reactors {
     /// ([`crate::Tasks::stop`]). Must not be called from a task of the set.
     ///
     /// # Errors
-    /// [`StillRunning`]: the number of threads that have not exited within `patience`, because one
+    /// [`StillRunning`]: the number of threads that have not exited within `wait_max`, because one
     /// of their tasks blocks.
-    pub async fn stop(&self, patience: Duration) -> Result<(), StillRunning> {
+    pub async fn stop(&self, wait_max: Duration) -> Result<(), StillRunning> {
         self.inner.stop.send_replace(true);
         let running = || self.inner.threads.lock().iter().filter(|t| !t.is_finished()).count();
-        let ended = timeout(patience, async {
+        let ended = timeout(wait_max, async {
             while running() > 0 {
                 sleep(STOP_POLL).await;
             }

@@ -154,14 +154,14 @@ impl Tasks {
         self.token.cancel();
     }
 
-    /// Asks all tasks to stop and waits until they have, at most `patience`.
+    /// Asks all tasks to stop and waits until they have, at most `wait_max`.
     ///
     /// # Errors
     /// [`StillRunning`]: they continue; the caller decides whether to wait again or to give up.
-    pub async fn stop(&self, patience: Duration) -> Result<(), StillRunning> {
+    pub async fn stop(&self, wait_max: Duration) -> Result<(), StillRunning> {
         self.token.cancel();
         self.tracker.close();
-        let ended = timeout(patience, self.tracker.wait()).await;
+        let ended = timeout(wait_max, self.tracker.wait()).await;
         ended.map_err(|_| StillRunning(self.tracker.len()))
     }
 }

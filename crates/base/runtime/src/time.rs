@@ -13,8 +13,8 @@ use std::time::Duration;
 use holdfast_env::Clock;
 use tokio::time::{Instant, MissedTickBehavior, Sleep};
 
-/// Longest pause after a step of [`step_aside`].
-const ASIDE_MAX: Duration = Duration::from_millis(50);
+/// Longest pause after a step of [`throttled_step`].
+const THROTTLE_PAUSE_MAX: Duration = Duration::from_millis(50);
 
 /// Waits for `duration`.
 pub async fn sleep(duration: Duration) {
@@ -27,7 +27,7 @@ pub async fn step_aside<T>(clock: &dyn Clock, step: impl Future<Output = T>) -> 
     let began = clock.monotonic();
     let done = step.await;
     let took = clock.monotonic().saturating_sub(began);
-    sleep(took.min(ASIDE_MAX)).await;
+    sleep(took.min(THROTTLE_PAUSE_MAX)).await;
     done
 }
 

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::carrier::Carrier;
+use crate::byte_stream::ByteStream;
 
 /// Maximum number of bytes read at once: almost two full records.
 const READ_MAX: usize = 32 * 1024;
@@ -19,7 +19,7 @@ const READ_MAX: usize = 32 * 1024;
 #[derive(Debug)]
 pub(super) struct ReadAhead {
     /// The underlying connection, usually a TCP socket.
-    pub(super) carrier: Carrier,
+    pub(super) byte_stream: ByteStream,
     /// Bytes that were read and not requested yet.
     bytes: Vec<u8>,
     /// The number of these that have been consumed since.
@@ -27,13 +27,13 @@ pub(super) struct ReadAhead {
 }
 
 impl ReadAhead {
-    pub(super) fn new(carrier: Carrier) -> Self {
-        Self { carrier, bytes: Vec::new(), consumed: 0 }
+    pub(super) fn new(byte_stream: ByteStream) -> Self {
+        Self { byte_stream, bytes: Vec::new(), consumed: 0 }
     }
 
     /// Returns the connection itself, without the bytes that are left.
-    pub(super) fn into_carrier(self) -> Carrier {
-        self.carrier
+    pub(super) fn into_byte_stream(self) -> ByteStream {
+        self.byte_stream
     }
 
     /// Waits for the first byte, which is still there to be read afterwards.
@@ -59,7 +59,7 @@ impl ReadAhead {
     ) -> Poll<io::Result<()>> {
         let mut space = [MaybeUninit::<u8>::uninit(); READ_MAX];
         let mut read = ReadBuf::uninit(&mut space);
-        ready!(Pin::new(&mut self.carrier).poll_read(context, &mut read))?;
+        ready!(Pin::new(&mut self.byte_stream).poll_read(context, &mut read))?;
         let (now, later) = read.filled().split_at(read.filled().len().min(buffer.remaining()));
         buffer.put_slice(now);
         self.bytes.extend_from_slice(later);
@@ -93,7 +93,7 @@ impl AsyncWrite for ReadAhead {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.get_mut().carrier).poll_write(context, bytes)
+        Pin::new(&mut self.get_mut().byte_stream).poll_write(context, bytes)
     }
 
     fn poll_write_vectored(
@@ -101,15 +101,15 @@ impl AsyncWrite for ReadAhead {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.get_mut().carrier).poll_write_vectored(context, slices)
+        Pin::new(&mut self.get_mut().byte_stream).poll_write_vectored(context, slices)
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().carrier).poll_flush(context)
+        Pin::new(&mut self.get_mut().byte_stream).poll_flush(context)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().carrier).poll_shutdown(context)
+        Pin::new(&mut self.get_mut().byte_stream).poll_shutdown(context)
     }
 }
 
@@ -122,7 +122,7 @@ mod tests {
     #[tokio::test]
     async fn a_record_is_read_at_once_and_an_idle_connection_holds_no_memory() {
         let (mut near, far) = tokio::io::duplex(READ_MAX);
-        let mut ahead = ReadAhead::new(Carrier::Other(Box::new(far)));
+        let mut ahead = ReadAhead::new(ByteStream::Other(Box::new(far)));
         let record: Vec<u8> = (0..16_406_u32).map(|at| (at % 251) as u8).collect();
         near.write_all(&record).await.unwrap();
         assert_eq!(ahead.first().await.unwrap(), record[0]);

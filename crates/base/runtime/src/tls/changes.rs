@@ -12,13 +12,13 @@ use super::{Error, Files};
 const RETRY_PAUSE: Duration = Duration::from_secs(60);
 
 /// Size, inode and last change of a file; `None` if it cannot be found.
-type Stamp = Option<(u64, u64, i64, i64)>;
+type FileStamp = Option<(u64, u64, i64, i64)>;
 
 /// The states of all files of a set.
-pub(super) type Stamps = [Stamp; 4];
+pub(super) type FileStamps = [FileStamp; 4];
 
 /// Returns the states of `files`; those behind symbolic links count. Blocks.
-pub(super) fn stamps(files: &Files) -> Stamps {
+pub(super) fn stamps(files: &Files) -> FileStamps {
     [&files.ca, &files.certificate, &files.key, &files.revoked].map(|path| {
         let found = std::fs::metadata(path.as_deref()?).ok()?;
         Some((found.size(), found.ino(), found.ctime(), found.ctime_nsec()))
@@ -28,22 +28,22 @@ pub(super) fn stamps(files: &Files) -> Stamps {
 /// The metadata of the files at earlier checks.
 pub(super) struct FileChanges {
     /// The stamps at the last check.
-    last: Stamps,
+    last: FileStamps,
     /// The stamps just before the files were last read, whether or not that succeeded.
-    read: Stamps,
+    read: FileStamps,
     /// The time and the problem of the last read, if it failed.
     failed: Option<(Instant, Error)>,
 }
 
 impl FileChanges {
     /// Begins with files that have been used.
-    pub(super) fn new(found: Stamps) -> Self {
+    pub(super) fn new(found: FileStamps) -> Self {
         Self { last: found, read: found, failed: None }
     }
 
     /// Whether files with this metadata have to be read now. With `must_be_stable`, a second check
     /// must find them unchanged, because several files are replaced one after the other.
-    pub(super) fn should_read(&mut self, found: Stamps, must_be_stable: bool) -> bool {
+    pub(super) fn should_read(&mut self, found: FileStamps, must_be_stable: bool) -> bool {
         let is_stable = std::mem::replace(&mut self.last, found) == found;
         if self.read == found {
             return self.failed.as_ref().is_some_and(|(at, _)| at.elapsed() >= RETRY_PAUSE);
@@ -72,7 +72,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn files_are_read_once_they_have_settled_and_again_while_they_cannot_be_used() {
-        let (old, new): (Stamps, Stamps) = ([None; 4], [Some((1, 2, 3, 4)); 4]);
+        let (old, new): (FileStamps, FileStamps) = ([None; 4], [Some((1, 2, 3, 4)); 4]);
         let mut looks = FileChanges::new(old);
         assert!(!looks.should_read(old, true));
         assert!(!looks.should_read(new, true), "more files may follow");

@@ -1,6 +1,6 @@
 //! TLS for outgoing connections, of clients and of nodes that connect to their peers.
 //!
-//! A [`Keyring`] loads and reloads the certificate files, and [`Material`] is their current
+//! A [`Keyring`] loads and reloads the certificate files, and [`TlsMaterial`] is their current
 //! content.
 
 use std::io;
@@ -17,10 +17,10 @@ use tokio::time::Instant;
 use tokio_rustls::{TlsConnector, TlsStream};
 
 use super::ahead::ReadAhead;
-use super::encrypted::Encrypted;
-use super::keyring::{Demands, Derived, Keyring, Material, provider, server_name};
+use super::encrypted::TlsConnection;
+use super::keyring::{CachedConfig, Demands, Keyring, TlsMaterial, provider, server_name};
 use super::{Error, Files, Protocol, problems, proven, versions};
-use crate::carrier::Carrier;
+use crate::byte_stream::ByteStream;
 use crate::net::{BoxFuture, Ends, Listener, Net, Stream};
 use crate::thread;
 
@@ -40,7 +40,7 @@ struct Shared {
     keyring: Arc<Keyring>,
     servers: Servers,
     /// Rebuilt when the content of the files changes.
-    config: Derived<ClientConfig>,
+    config: CachedConfig<ClientConfig>,
     /// The time of the last check of the files, unless the keyring is refreshed elsewhere. The
     /// inner value is `None` during a check.
     checked_at: Option<Mutex<Option<Instant>>>,
@@ -63,8 +63,8 @@ impl ClientTls {
     /// # Errors
     /// [`Error`] names the file and its problem.
     pub fn load(files: &Files) -> Result<Self, Error> {
-        // The default `Demands` require only that the certificate matches its key and has not
-        // expired.
+        // The default `CertificateRequirements` require only that the certificate matches its key
+        // and has not expired.
         let keyring = Keyring::load(files.clone(), Demands::default())?;
         Ok(Self::with(&keyring, Servers::default(), Some(Instant::now())))
     }
@@ -76,7 +76,7 @@ impl ClientTls {
     }
 
     fn with(keyring: &Arc<Keyring>, servers: Servers, checked_at: Option<Instant>) -> Self {
-        let config = Derived::new(keyring, |material| client_config(material, servers));
+        let config = CachedConfig::new(keyring, |material| client_config(material, servers));
         let checked_at = checked_at.map(|at| Mutex::new(Some(at)));
         Self(Arc::new(Shared { keyring: keyring.clone(), servers, config, checked_at }))
     }
@@ -110,8 +110,8 @@ impl ClientTls {
         let _ = done.await;
     }
 
-    fn config(&self) -> (Arc<Material>, Arc<ClientConfig>) {
-        let make = |material: &Material| client_config(material, self.0.servers);
+    fn config(&self) -> (Arc<TlsMaterial>, Arc<ClientConfig>) {
+        let make = |material: &TlsMaterial| client_config(material, self.0.servers);
         self.0.config.get(&self.0.keyring, make)
     }
 
@@ -124,9 +124,10 @@ impl ClientTls {
             io::Error::new(io::ErrorKind::InvalidInput, problem)
         })?;
         // The underlying byte stream, and the description of the connection's two ends.
-        let (carrier, ends) = stream.into_parts();
+        let (byte_stream, ends) = stream.into_parts();
         let (material, config) = self.config();
-        let connecting = TlsConnector::from(config).connect(name.clone(), ReadAhead::new(carrier));
+        let connecting =
+            TlsConnector::from(config).connect(name.clone(), ReadAhead::new(byte_stream));
         let stream = connecting.await?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         // The identity in the server's verified certificate.
@@ -140,16 +141,16 @@ impl ClientTls {
         // `reload` reads files as soon as they change, and may find them half updated.
         let is_followed = self.0.checked_at.is_none();
         let are_nodes = self.0.servers.are_nodes;
-        // `note` registers the connection, to close it once its certificate is no longer accepted.
-        let peer =
-            is_followed.then(|| self.0.keyring.note(chain, Some(name), &material, are_nodes));
-        let carrier =
-            Carrier::Tls(Box::new(Encrypted::new(TlsStream::from(stream), peer, &material)));
-        Ok(Stream::of(carrier, Ends { is_encrypted: true, proven, ..ends }))
+        // Registers the connection, to close it once its certificate is no longer accepted.
+        let peer = is_followed
+            .then(|| self.0.keyring.register_connection(chain, Some(name), &material, are_nodes));
+        let byte_stream =
+            ByteStream::Tls(Box::new(TlsConnection::new(TlsStream::from(stream), peer, &material)));
+        Ok(Stream::of(byte_stream, Ends { is_encrypted: true, proven, ..ends }))
     }
 }
 
-fn client_config(material: &Material, servers: Servers) -> ClientConfig {
+fn client_config(material: &TlsMaterial, servers: Servers) -> ClientConfig {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(versions(servers.are_nodes))
         .expect("ring supports both versions")

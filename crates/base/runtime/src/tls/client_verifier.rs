@@ -17,18 +17,18 @@ use rustls::{
 };
 
 use super::certificate::Certificate;
-use super::keyring::{Material, provider};
-use super::tenants::{Entrance, Handshake, Tenant};
+use super::keyring::{TlsMaterial, provider};
+use super::tenants::{Handshake, Ingress, Tenant};
 use super::{ClientAuth, PortRules, Tenants, problems, versions};
 
 /// Verifies the certificate of one client or node that connects.
 pub(super) struct ClientVerifier {
     /// The node's own certificate, key and trusted CAs.
-    pub material: Arc<Material>,
+    pub material: Arc<TlsMaterial>,
     pub rules: PortRules,
     pub tenants: Arc<Tenants>,
     /// The port and the server name (SNI) through which the client connects.
-    pub entrance: Entrance,
+    pub ingress: Ingress,
     /// The tenant that the server name or the port selects.
     pub selected: Option<Arc<Tenant>>,
     /// Whether the client is asked for any certificate, instead of one of the node's own CAs.
@@ -66,7 +66,7 @@ impl ClientVerifier {
     /// Returns the result of a handshake that has succeeded.
     pub fn handshake(&self) -> Handshake {
         Handshake {
-            entrance: self.entrance.clone(),
+            ingress: self.ingress.clone(),
             selected: self.selected.as_ref().map(|tenant| tenant.id),
             certified: self.certified.get().cloned(),
             verifier: self.material.verifier.clone(),
@@ -75,7 +75,7 @@ impl ClientVerifier {
 
     /// Whether the client can be a tenant's.
     fn expects_tenants(&self) -> bool {
-        self.entrance.admits_tenants && !self.tenants.is_empty()
+        self.ingress.admits_tenants && !self.tenants.is_empty()
     }
 }
 
@@ -104,10 +104,10 @@ impl ClientCertVerifier for ClientVerifier {
         others: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let Material { verifier, nodes, .. } = &*self.material;
-        let directory = self.tenants.directory();
+        let TlsMaterial { verifier, nodes, .. } = &*self.material;
+        let tenant_index = self.tenants.tenant_index();
         let chain = (certificate, others);
-        if let Some(tenant) = directory.verify(chain, &self.entrance, verifier.roots(), now)? {
+        if let Some(tenant) = tenant_index.verify(chain, &self.ingress, verifier.roots(), now)? {
             self.certified.get_or_init(|| tenant.clone());
             return Ok(ClientCertVerified::assertion());
         }

@@ -1,8 +1,8 @@
 //! A TLS connection after its handshake, which is closed if the certificate of its other end is
 //! revoked or its CA is removed.
 //!
-//! `Material` is this process's loaded certificates and keys. `ReadAhead` wraps the underlying
-//! connection, the `Carrier`, below the encryption.
+//! `TlsMaterial` is this process's loaded certificates and keys. `ReadAhead` buffers the reads from
+//! the underlying `ByteStream`, below the encryption.
 
 use std::io;
 use std::pin::Pin;
@@ -13,14 +13,14 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
 use super::ahead::ReadAhead;
-use super::keyring::Material;
+use super::keyring::TlsMaterial;
 use super::open::PeerCertificate;
 use super::problems;
-use crate::carrier::Carrier;
+use crate::byte_stream::ByteStream;
 
 /// An encrypted connection. It fails once the certificate of its other end is no longer accepted.
 #[derive(Debug)]
-pub(crate) struct Encrypted {
+pub(crate) struct TlsConnection {
     stream: TlsStream<ReadAhead>,
     /// The certificate of the other end, if it has presented one and the files are watched for
     /// changes.
@@ -29,18 +29,18 @@ pub(crate) struct Encrypted {
     own_problem: Option<Arc<str>>,
 }
 
-impl Encrypted {
+impl TlsConnection {
     pub(super) fn new(
         stream: TlsStream<ReadAhead>,
         peer: Option<Arc<PeerCertificate>>,
-        own: &Material,
+        own: &TlsMaterial,
     ) -> Self {
         Self { stream, peer, own_problem: own.own_problem.clone() }
     }
 
     /// Returns the connection below the encryption.
-    pub(crate) fn carrier(&mut self) -> &mut Carrier {
-        &mut self.stream.get_mut().0.carrier
+    pub(crate) fn byte_stream(&mut self) -> &mut ByteStream {
+        &mut self.stream.get_mut().0.byte_stream
     }
 
     /// Returns the stream, if the other end may still use it.
@@ -53,7 +53,7 @@ impl Encrypted {
     }
 }
 
-impl AsyncRead for Encrypted {
+impl AsyncRead for TlsConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -71,7 +71,7 @@ impl AsyncRead for Encrypted {
     }
 }
 
-impl AsyncWrite for Encrypted {
+impl AsyncWrite for TlsConnection {
     fn poll_write(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,

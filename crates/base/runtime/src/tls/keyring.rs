@@ -25,7 +25,7 @@ use super::certificate::{Certificate, date};
 use super::changes::{FileChanges, stamps};
 use super::nodes::NodeNames;
 use super::open::{OpenConnections, PeerCertificate};
-use super::tenants::Directory;
+use super::tenants::TenantIndex;
 use super::unsupported::{Unsupported, issuer_of};
 use super::verifier::Verifier;
 use super::{Error, Files, Tenants, formats, pem, problems, revocation};
@@ -66,7 +66,7 @@ impl Demands {
 }
 
 /// The validated content of the files.
-pub(super) struct Material {
+pub(super) struct TlsMaterial {
     /// Our certificate chain with its private key, if there is one.
     pub(super) key: Option<Arc<CertifiedKey>>,
     /// The names that identify the certificate of a node.
@@ -91,9 +91,9 @@ pub(super) struct Material {
 /// use.
 pub struct Keyring {
     files: Files,
-    demands: Demands,
+    requirements: Demands,
     nodes: NodeNames,
-    material: Mutex<Arc<Material>>,
+    material: Mutex<Arc<TlsMaterial>>,
     changes: Mutex<FileChanges>,
     /// The connections to verify again when the files change.
     open: OpenConnections,
@@ -120,24 +120,28 @@ impl Keyring {
     ///
     /// # Errors
     /// [`Error`] names the file and its problem.
-    pub fn load(files: Files, demands: Demands) -> Result<Arc<Self>, Error> {
-        Self::load_for(files, demands, NodeNames::default())
+    pub fn load(files: Files, requirements: Demands) -> Result<Arc<Self>, Error> {
+        Self::load_for(files, requirements, NodeNames::default())
     }
 
     /// Does the same as [`Keyring::load`] if the certificates of `nodes` have other names.
     ///
     /// # Errors
     /// As [`Keyring::load`].
-    pub fn load_for(files: Files, demands: Demands, nodes: NodeNames) -> Result<Arc<Self>, Error> {
+    pub fn load_for(
+        files: Files,
+        requirements: Demands,
+        nodes: NodeNames,
+    ) -> Result<Arc<Self>, Error> {
         let found = stamps(&files);
-        let material = Mutex::new(Arc::new(read_all(&files, &demands, &nodes)?));
+        let material = Mutex::new(Arc::new(read_all(&files, &requirements, &nodes)?));
         let changes = Mutex::new(FileChanges::new(found));
         let bad_files = AtomicU64::new(0);
         let refused = AtomicU64::new(0);
         let open = OpenConnections::default();
         Ok(Arc::new(Self {
             files,
-            demands,
+            requirements,
             nodes,
             material,
             changes,
@@ -174,9 +178,9 @@ impl Keyring {
         if !self.changes.lock().should_read(found, must_be_stable) {
             return Ok(false);
         }
-        let read = read_all(&self.files, &self.demands, &self.nodes).and_then(|material| {
-            let directory = self.tenants.get().map(|tenants| tenants.directory());
-            let conflict = directory.and_then(|directory| directory.conflict(&material));
+        let read = read_all(&self.files, &self.requirements, &self.nodes).and_then(|material| {
+            let tenant_index = self.tenants.get().map(|tenants| tenants.tenant_index());
+            let conflict = tenant_index.and_then(|tenant_index| tenant_index.conflict(&material));
             self.has_conflict.store(conflict.is_some(), Ordering::Relaxed);
             conflict.map_or(Ok(material), |what| Err(Error(self.conflict_text(&what))))
         });
@@ -195,9 +199,9 @@ impl Keyring {
         }
     }
 
-    /// Notes whether the content in use has a CA of `directory`.
-    pub(super) fn compare_with(&self, directory: &Directory) {
-        if let Some(what) = directory.conflict(&self.material())
+    /// Notes whether the content in use has a CA of `tenant_index`.
+    pub(super) fn compare_with(&self, tenant_index: &TenantIndex) {
+        if let Some(what) = tenant_index.conflict(&self.material())
             && !self.has_conflict.swap(true, Ordering::Relaxed)
         {
             tracing::error!("{}", self.conflict_text(&what));
@@ -265,11 +269,11 @@ impl Keyring {
     /// Registers an open connection, which is closed when the certificate in `chain` is no longer
     /// accepted. It was verified with `material`. `dialled` is the name of the other end if that is
     /// a server.
-    pub(super) fn note(
+    pub(super) fn register_connection(
         &self,
         chain: &[CertificateDer<'static>],
         dialled: Option<ServerName<'static>>,
-        material: &Arc<Material>,
+        material: &Arc<TlsMaterial>,
         is_between_nodes: bool,
     ) -> Arc<PeerCertificate> {
         let own_ca = if is_between_nodes { material.own_ca.clone() } else { None };
@@ -285,19 +289,19 @@ impl Keyring {
 
     /// Whether `host` is a name under which the node advertises itself.
     pub(super) fn has_host(&self, host: &str) -> bool {
-        self.demands.hosts.iter().any(|own| own.eq_ignore_ascii_case(host))
+        self.requirements.hosts.iter().any(|own| own.eq_ignore_ascii_case(host))
     }
 
-    pub(super) fn material(&self) -> Arc<Material> {
+    pub(super) fn material(&self) -> Arc<TlsMaterial> {
         self.material.lock().clone()
     }
 }
 
 /// A configuration for connections, made again after the content of the files has changed.
-pub(super) struct Derived<T>(Mutex<(Arc<Material>, Arc<T>)>);
+pub(super) struct CachedConfig<T>(Mutex<(Arc<TlsMaterial>, Arc<T>)>);
 
-impl<T> Derived<T> {
-    pub(super) fn new(keyring: &Keyring, make: impl Fn(&Material) -> T) -> Self {
+impl<T> CachedConfig<T> {
+    pub(super) fn new(keyring: &Keyring, make: impl Fn(&TlsMaterial) -> T) -> Self {
         let material = keyring.material();
         let made = Arc::new(make(&material));
         Self(Mutex::new((material, made)))
@@ -307,8 +311,8 @@ impl<T> Derived<T> {
     pub(super) fn get(
         &self,
         keyring: &Keyring,
-        make: impl Fn(&Material) -> T,
-    ) -> (Arc<Material>, Arc<T>) {
+        make: impl Fn(&TlsMaterial) -> T,
+    ) -> (Arc<TlsMaterial>, Arc<T>) {
         let material = keyring.material();
         let mut made = self.0.lock();
         if !Arc::ptr_eq(&made.0, &material) {
@@ -318,7 +322,11 @@ impl<T> Derived<T> {
     }
 }
 
-fn read_all(files: &Files, demands: &Demands, nodes: &NodeNames) -> Result<Material, Error> {
+fn read_all(
+    files: &Files,
+    requirements: &Demands,
+    nodes: &NodeNames,
+) -> Result<TlsMaterial, Error> {
     let Some(ca) = &files.ca else {
         return Err(Error("the CA certificate (ca.crt) is missing".to_owned()));
     };
@@ -348,10 +356,10 @@ fn read_all(files: &Files, demands: &Demands, nodes: &NodeNames) -> Result<Mater
     let verifier = Arc::new(Verifier::new(&roots.roots, &lists).map_err(unusable)?);
     let (key, not_after_s) = match (&files.certificate, &files.key) {
         (Some(certificate), Some(key)) => {
-            let (key, not_after_s) = own([certificate, key], (demands, nodes), &verifier)?;
+            let (key, not_after_s) = own([certificate, key], (requirements, nodes), &verifier)?;
             (Some(key), Some(not_after_s))
         }
-        (None, None) if demands.are_of_server() => {
+        (None, None) if requirements.are_of_server() => {
             return Err(Error("a server needs a certificate and its private key".to_owned()));
         }
         (None, None) => (None, None),
@@ -365,22 +373,22 @@ fn read_all(files: &Files, demands: &Demands, nodes: &NodeNames) -> Result<Mater
     let chain = key.as_ref().and_then(|key| key.cert.split_first());
     let unsupported = chain.and_then(|(own, others)| verifier.examine(own, others));
     let own_problem: Option<Arc<str>> =
-        unsupported.map(|unsupported| unsupported.with_remedy(demands.command()).into());
+        unsupported.map(|unsupported| unsupported.with_remedy(requirements.command()).into());
     let unsupported_own = files.certificate.as_ref().zip(own_problem.as_ref());
     let unsupported_own = unsupported_own.map(|(path, problem)| bad(path, problem).0);
     let warnings = unsupported_ca.into_iter().chain(unsupported_own).collect();
     let own_ca = key.as_ref().and_then(|key| issuer_of(key.cert.last()?)).map(Arc::from);
     let nodes = nodes.clone();
-    Ok(Material { key, nodes, verifier, revoked, not_after_s, own_problem, warnings, own_ca })
+    Ok(TlsMaterial { key, nodes, verifier, revoked, not_after_s, own_problem, warnings, own_ca })
 }
 
 /// Reads our certificate and its key; returns them with the end of their validity.
 fn own(
     [certificate, key]: [&PathBuf; 2],
-    (demands, nodes): (&Demands, &NodeNames),
+    (requirements, nodes): (&Demands, &NodeNames),
     verifier: &Verifier,
 ) -> Result<(Arc<CertifiedKey>, u64), Error> {
-    let command = demands.command();
+    let command = requirements.command();
     let wrong =
         |problem: &str| bad(certificate, &format!("{problem}; create a new one with `{command}`"));
     let refused = |error: rustls::Error| match problems::unsupported(&error) {
@@ -419,19 +427,19 @@ fn own(
         return Err(wrong(&format!("is not valid before {begin}; check the system clocks")));
     }
     let is_node = facts.first().is_some_and(|own| nodes.include(own));
-    if demands.is_node && !is_node {
+    if requirements.is_node && !is_node {
         let user = facts.first().map(|one| one.user.as_str()).unwrap_or_default();
         let problem =
             format!("belongs to {user:?} and is not a node certificate: it lacks {nodes}");
         return Err(wrong(&problem));
     }
-    for host in &demands.hosts {
-        let verified = verify(&certified.cert, host, demands.is_node, verifier);
+    for host in &requirements.hosts {
+        let verified = verify(&certified.cert, host, requirements.is_node, verifier);
         verified.map_err(refused)?;
     }
     // A node presents it to the others as well.
     if let Some((own, others)) = certified.cert.split_first()
-        && demands.is_node
+        && requirements.is_node
     {
         let verified = verifier.verify_client_cert(own, others, now);
         verified.map_err(refused)?;

@@ -52,8 +52,8 @@ pub use server::{ClientAuth, PortRules, ServerNet, ServerTls};
 pub use tenants::{KeyHash, Selector, Tenancy, TenantSettings, TenantUsage, Tenants};
 pub use unsupported::Unsupported;
 
-pub(crate) use encrypted::Encrypted;
-pub(crate) use server::note_stray;
+pub(crate) use encrypted::TlsConnection;
+pub(crate) use server::log_unexpected_tls;
 
 /// Files that hold a node's or a client's certificates, in PEM format.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -70,8 +70,8 @@ pub struct Files {
 
 impl Files {
     /// Returns the files of a node in a directory, as `holdfast cert node` names them.
-    pub fn of_node(folder: &Path) -> Self {
-        let file = |name| Some(folder.join(name));
+    pub fn of_node(dir: &Path) -> Self {
+        let file = |name| Some(dir.join(name));
         Self {
             ca: file("ca.crt"),
             certificate: file("node.crt"),

@@ -8,7 +8,7 @@
 //! that CA would close all of them at once. So they are *renewed* earlier, one node at a time:
 //! closed, so that they reconnect with the new certificate.
 //!
-//! [`Material`] is the loaded content of this node's certificate files, with a verifier for its
+//! [`TlsMaterial`] is the loaded content of this node's certificate files, with a verifier for its
 //! CAs.
 
 use std::collections::HashMap;
@@ -22,7 +22,7 @@ use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 
 use super::certificate::Certificate;
-use super::keyring::Material;
+use super::keyring::TlsMaterial;
 use super::problems;
 
 /// A certificate that the other end of an open connection has presented.
@@ -55,7 +55,7 @@ impl PeerCertificate {
         }
     }
 
-    fn verify(&self, material: &Material) -> Result<(), rustls::Error> {
+    fn verify(&self, material: &TlsMaterial) -> Result<(), rustls::Error> {
         let Some((own, others)) = self.chain.split_first() else { return Ok(()) };
         match &self.dialled {
             Some(name) => {
@@ -66,7 +66,7 @@ impl PeerCertificate {
     }
 
     /// Closes the connection if `material` refuses the certificate.
-    pub(super) fn verify_again(&self, material: &Material) {
+    pub(super) fn verify_again(&self, material: &TlsMaterial) {
         if self.verify(material).is_err() {
             self.refuse();
         }
@@ -123,7 +123,7 @@ impl OpenConnections {
 
     /// Closes the connections with one node that began while our certificate had another CA than in
     /// `material`. Returns whether they were the last ones; `None` if there were none.
-    pub(super) fn renew(&self, material: &Material) -> Option<bool> {
+    pub(super) fn renew(&self, material: &TlsMaterial) -> Option<bool> {
         let is_old = |peer: &Arc<PeerCertificate>| {
             peer.own_ca.is_some() && peer.own_ca != material.own_ca && peer.end.get().is_none()
         };
@@ -136,7 +136,7 @@ impl OpenConnections {
     }
 
     /// Closes the connections whose certificates are refused by changed files.
-    pub(super) fn verify_all(&self, material: &Material) {
+    pub(super) fn verify_all(&self, material: &TlsMaterial) {
         let all: Vec<Arc<PeerCertificate>> =
             self.0.lock().iter().filter_map(Weak::upgrade).collect();
         // Clients have many connections, and a verification takes some 0.1 ms.

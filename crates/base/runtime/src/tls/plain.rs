@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::ahead::ReadAhead;
-use crate::carrier::Carrier;
+use crate::byte_stream::ByteStream;
 use crate::timeout;
 
 /// The response to a client that connects without encryption.
@@ -32,10 +32,10 @@ pub(super) async fn refuse(from: &mut ReadAhead) -> io::Result<()> {
 
 /// Closes a connection so that the other end can read what was written. If it were closed with
 /// unread bytes, the system would reset it, and the error message would be lost.
-pub(super) async fn close_gracefully(mut carrier: Carrier) {
+pub(super) async fn close_gracefully(mut byte_stream: ByteStream) {
     let linger = async {
-        carrier.shutdown().await?;
-        let mut rest = carrier.take(LINGER_BYTES_MAX);
+        byte_stream.shutdown().await?;
+        let mut rest = byte_stream.take(LINGER_BYTES_MAX);
         tokio::io::copy(&mut rest, &mut tokio::io::sink()).await
     };
     // The connection is closed in any case.

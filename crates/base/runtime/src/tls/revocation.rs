@@ -38,7 +38,7 @@ const KEY_IDENTIFIER: &[u8] = &[0x55, 0x1d, 0x23];
 
 /// The newest list of one CA, or of one part of its certificates.
 #[derive(Debug)]
-pub(super) struct List {
+pub(super) struct RevocationList {
     pub(super) der: CertificateRevocationListDer<'static>,
     /// The name of its CA.
     pub(super) issuer: Vec<u8>,
@@ -50,7 +50,7 @@ pub(super) struct List {
 }
 
 /// The fields of a list.
-struct Fields<'a> {
+struct CrlFields<'a> {
     whole: &'a [u8],
     signed: &'a [u8],
     algorithm: &'a [u8],
@@ -66,9 +66,9 @@ struct Fields<'a> {
 ///
 /// # Errors
 /// The problem, as a sentence without the name of the file.
-pub(super) fn read(file: &[u8], roots: &[TrustAnchor<'_>]) -> Result<Vec<List>, String> {
+pub(super) fn read(file: &[u8], roots: &[TrustAnchor<'_>]) -> Result<Vec<RevocationList>, String> {
     let encoded = split(file)?;
-    let all: Option<Vec<Fields<'_>>> = encoded.iter().map(|der| Fields::of(der)).collect();
+    let all: Option<Vec<CrlFields<'_>>> = encoded.iter().map(|der| CrlFields::of(der)).collect();
     let mut all = all.ok_or("is corrupt, or contains something that is not a revocation list")?;
     all.sort_by_key(|list| Reverse(list.recency()));
     let mut seen = BTreeSet::new();
@@ -77,7 +77,7 @@ pub(super) fn read(file: &[u8], roots: &[TrustAnchor<'_>]) -> Result<Vec<List>, 
         let key = list.key(roots)?;
         if seen.insert((list.issuer, key, list.extension(DISTRIBUTION_POINT))) {
             list.check_version()?;
-            lists.push(List {
+            lists.push(RevocationList {
                 der: list.whole.to_vec().into(),
                 issuer: list.issuer.to_vec(),
                 key: key.to_vec(),
@@ -96,7 +96,7 @@ pub fn check_lists(file: &[u8]) -> Result<(), String> {
     let lists = read(file, &[])?;
     lists
         .iter()
-        .filter_map(|list| Fields::of(&list.der))
+        .filter_map(|list| CrlFields::of(&list.der))
         .try_for_each(|list| list.check_algorithm())
 }
 
@@ -124,7 +124,7 @@ pub(super) fn unusable(error: &VerifierBuilderError) -> String {
 fn split(file: &[u8]) -> Result<Vec<CertificateRevocationListDer<'static>>, String> {
     let mut rest = Values(file);
     let in_der: Vec<_> = rest.by_ref().map(|value| value.whole).collect();
-    let is_der = in_der.first().is_some_and(|first| Fields::of(first).is_some());
+    let is_der = in_der.first().is_some_and(|first| CrlFields::of(first).is_some());
     if is_der && rest.0.trim_ascii().is_empty() {
         return Ok(in_der.into_iter().map(|der| der.to_vec().into()).collect());
     }
@@ -144,7 +144,7 @@ fn split(file: &[u8]) -> Result<Vec<CertificateRevocationListDer<'static>>, Stri
     Ok(lists)
 }
 
-impl<'a> Fields<'a> {
+impl<'a> CrlFields<'a> {
     /// Reads a list; `None` if it is malformed, or something else.
     fn of(whole: &'a [u8]) -> Option<Self> {
         let mut parts = Values(whole).within(SEQUENCE)?;
@@ -198,7 +198,7 @@ impl<'a> Fields<'a> {
         (self.extension(NUMBER), self.issued_s, self.revoked)
     }
 
-    /// Returns [`List::key`].
+    /// Returns [`RevocationList::key`].
     fn key<'k>(&self, roots: &'k [TrustAnchor<'_>]) -> Result<&'k [u8], String>
     where
         'a: 'k,

@@ -1,10 +1,9 @@
 //! TLS for incoming connections: the handshake, the authentication of clients, and the selection of
 //! a *tenant*, a group of clients with a CA and a keyspace of their own.
 //!
-//! The [`Keyring`] holds the node's certificates. A [`Carrier`] is the byte stream of a connection,
-//! and [`Ends`] has its addresses and the client's verified identity (`proven`). An `Entrance` is
-//! the port and server name through which a connection has arrived, and a `Tenancy` is the tenant
-//! that it has selected.
+//! The [`Keyring`] holds the node's certificates. [`Ends`] has the addresses of a connection and
+//! the client's verified identity (`proven`). An `Ingress` is the port and server name through
+//! which a connection has arrived, and a `Tenancy` is the tenant that it has selected.
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,12 +16,12 @@ use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 
 use super::ahead::ReadAhead;
 use super::client_verifier::ClientVerifier;
-use super::encrypted::Encrypted;
+use super::encrypted::TlsConnection;
 use super::keyring::Keyring;
 use super::open::PeerCertificate;
-use super::tenants::{Directory, Entrance};
+use super::tenants::{Ingress, TenantIndex};
 use super::{Protocol, Proven, Tenancy, plain, problems, proven, refusal_log};
-use crate::carrier::Carrier;
+use crate::byte_stream::ByteStream;
 use crate::net::{BoxFuture, Ends, Listener, Net, OPENING_MAX, Stream};
 use crate::{Elapsed, timeout};
 
@@ -30,7 +29,7 @@ use crate::{Elapsed, timeout};
 const HANDSHAKE: u8 = 22;
 
 /// A connection after its handshake, with the tenant that it has selected.
-type Established = (Carrier, Ends, Option<Arc<Tenancy>>);
+type Established = (ByteStream, Ends, Option<Arc<Tenancy>>);
 
 /// The certificates that a port requests from clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +59,7 @@ struct Shared {
     keyring: Arc<Keyring>,
     rules: PortRules,
     /// Whether the port serves tenants, and the keyspace to which it is dedicated.
-    entrance: Entrance,
+    ingress: Ingress,
 }
 
 /// The TLS configuration of a port. Clones share it.
@@ -80,7 +79,7 @@ impl ServerTls {
     /// If the keyring was loaded without the requirements of a server, and has no certificate.
     pub fn new(keyring: &Arc<Keyring>, rules: PortRules) -> Self {
         assert!(keyring.material().key.is_some(), "a server needs a certificate");
-        Self(Arc::new(Shared { keyring: keyring.clone(), rules, entrance: Entrance::default() }))
+        Self(Arc::new(Shared { keyring: keyring.clone(), rules, ingress: Ingress::default() }))
     }
 
     /// Lets the port serve tenants too. If it is dedicated to a `keyspace`, clients of other
@@ -89,15 +88,19 @@ impl ServerTls {
     pub fn with_tenants(self, keyspace: Option<&str>) -> Self {
         let keyspace = keyspace.map(Arc::from);
         self.0.keyring.dedicated.lock().extend(keyspace.clone());
-        let entrance = Entrance { admits_tenants: true, keyspace, server_name: None };
-        Self(Arc::new(Shared { keyring: self.0.keyring.clone(), rules: self.0.rules, entrance }))
+        let ingress = Ingress { admits_tenants: true, keyspace, server_name: None };
+        Self(Arc::new(Shared { keyring: self.0.keyring.clone(), rules: self.0.rules, ingress }))
     }
 
     /// Performs the handshake of a connection, or refuses it.
-    pub(crate) async fn establish(&self, carrier: Carrier, ends: Ends) -> io::Result<Established> {
+    pub(crate) async fn establish(
+        &self,
+        byte_stream: ByteStream,
+        ends: Ends,
+    ) -> io::Result<Established> {
         let from = ends.remote;
-        let begun = timeout(OPENING_MAX, self.begin(carrier, ends)).await;
-        let (error, carrier) = match begun {
+        let begun = timeout(OPENING_MAX, self.begin(byte_stream, ends)).await;
+        let (error, byte_stream) = match begun {
             Ok(Ok(made)) => return Ok(made),
             Ok(Err(refused)) => refused,
             Err(Elapsed) => {
@@ -117,8 +120,8 @@ impl ServerTls {
                 refusal_log::refused(from, &error);
             }
         }
-        if let Some(carrier) = carrier {
-            plain::close_gracefully(carrier).await;
+        if let Some(byte_stream) = byte_stream {
+            plain::close_gracefully(byte_stream).await;
         }
         Err(error)
     }
@@ -126,66 +129,71 @@ impl ServerTls {
     /// Performs the handshake. An error comes with the connection if the other end is still there.
     async fn begin(
         &self,
-        carrier: Carrier,
+        byte_stream: ByteStream,
         ends: Ends,
-    ) -> Result<Established, (io::Error, Option<Carrier>)> {
-        let mut buffered = ReadAhead::new(carrier);
+    ) -> Result<Established, (io::Error, Option<ByteStream>)> {
+        let mut buffered = ReadAhead::new(byte_stream);
         let first = buffered.first().await.map_err(|error| (error, None))?;
         if first != HANDSHAKE {
             if self.0.rules.accepts_plain {
-                return Ok((Carrier::Other(Box::new(buffered)), ends, None));
+                return Ok((ByteStream::Other(Box::new(buffered)), ends, None));
             }
             plain::refuse(&mut buffered).await.map_err(|error| (error, None))?;
             let problem = "it is not encrypted; the client must use --ca or https://";
             let problem = io::Error::new(io::ErrorKind::InvalidData, problem);
-            return Err((problem, Some(buffered.into_carrier())));
+            return Err((problem, Some(buffered.into_byte_stream())));
         }
         let mut acceptor = LazyConfigAcceptor::new(Acceptor::default(), buffered);
         let hello = match (&mut acceptor).await {
             Ok(hello) => hello,
-            Err(error) => return Err((error, acceptor.take_io().map(ReadAhead::into_carrier))),
+            Err(error) => return Err((error, acceptor.take_io().map(ReadAhead::into_byte_stream))),
         };
-        // The server name selects the verifier of client certificates. `directory` has all tenants.
-        let (verifier, directory) = self.verifier(hello.client_hello().server_name());
+        // The server name selects the verifier of client certificates.
+        let (verifier, tenant_index) = self.verifier(hello.client_hello().server_name());
         let made = hello.into_stream(verifier.config()).into_fallible().await;
-        let stream = made.map_err(|(error, buffered)| (error, Some(buffered.into_carrier())))?;
+        let stream =
+            made.map_err(|(error, buffered)| (error, Some(buffered.into_byte_stream())))?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let (proven, peer) = self.client(&verifier, chain);
         let handshake = verifier.handshake();
         let tenant = handshake.certified.as_ref().or(verifier.selected.as_ref());
         let tenancy = tenant.map(|tenant| Tenancy::open(tenant, &handshake).map(Arc::new));
         let tenancy = tenancy.transpose().map_err(|error| (io::Error::other(error), None))?;
-        verifier.tenants.note(handshake, &peer, &directory);
-        let stream = Encrypted::new(TlsStream::from(stream), Some(peer), &verifier.material);
-        Ok((Carrier::Tls(Box::new(stream)), Ends { is_encrypted: true, proven, ..ends }, tenancy))
+        verifier.tenants.register_connection(handshake, &peer, &tenant_index);
+        let stream = TlsConnection::new(TlsStream::from(stream), Some(peer), &verifier.material);
+        Ok((
+            ByteStream::Tls(Box::new(stream)),
+            Ends { is_encrypted: true, proven, ..ends },
+            tenancy,
+        ))
     }
 
     /// Returns the verifier for a client that has dialed `server_name`, and the current tenants.
-    fn verifier(&self, server_name: Option<&str>) -> (Arc<ClientVerifier>, Arc<Directory>) {
-        let Shared { keyring, rules, entrance } = &*self.0;
+    fn verifier(&self, server_name: Option<&str>) -> (Arc<ClientVerifier>, Arc<TenantIndex>) {
+        let Shared { keyring, rules, ingress } = &*self.0;
         let server_name = server_name.map(|name| name.trim_end_matches('.').to_ascii_lowercase());
         let server_name =
-            server_name.filter(|name| entrance.admits_tenants && !keyring.has_host(name));
-        let entrance = Entrance { server_name, ..entrance.clone() };
+            server_name.filter(|name| ingress.admits_tenants && !keyring.has_host(name));
+        let ingress = Ingress { server_name, ..ingress.clone() };
         let tenants = keyring.tenants.get().cloned().unwrap_or_default();
-        let directory = tenants.directory();
-        let selected = directory.selected(&entrance).cloned();
+        let tenant_index = tenants.tenant_index();
+        let selected = tenant_index.selected(&ingress).cloned();
         let material = keyring.material();
         // Without a server name or a port, only a client's certificate can select its tenant.
-        let is_shared = entrance.admits_tenants && entrance.keyspace.is_none();
-        let asks_for_any =
-            selected.is_some() || is_shared && directory.has_unaddressed(&keyring.dedicated.lock());
+        let is_shared = ingress.admits_tenants && ingress.keyspace.is_none();
+        let asks_for_any = selected.is_some()
+            || is_shared && tenant_index.has_certificate_only_tenant(&keyring.dedicated.lock());
         let verifier = ClientVerifier {
             material,
             rules: *rules,
             tenants,
-            entrance,
+            ingress,
             selected,
             asks_for_any,
             certified: OnceLock::new(),
             is_ignored: AtomicBool::new(false),
         };
-        (Arc::new(verifier), directory)
+        (Arc::new(verifier), tenant_index)
     }
 
     /// Returns the identity in an accepted `chain`, and a handle to close the connection.
@@ -202,14 +210,14 @@ impl ServerTls {
             return (None, Arc::new(PeerCertificate::of_client(chain)));
         }
         let are_nodes = client_auth == ClientAuth::Nodes;
-        let peer = self.0.keyring.note(chain, None, &verifier.material, are_nodes);
+        let peer = self.0.keyring.register_connection(chain, None, &verifier.material, are_nodes);
         (proven(Some(chain), Some(&verifier.material.nodes)), peer)
     }
 }
 
 /// Logs that a client began a handshake on a port without encryption, if its `first` byte shows
 /// that.
-pub(crate) fn note_stray(from: SocketAddr, first: u8) {
+pub(crate) fn log_unexpected_tls(from: SocketAddr, first: u8) {
     if first == HANDSHAKE {
         let problem = "it uses TLS, but this port does not: set tls.dir, or connect without TLS";
         refusal_log::refused(from, problem);

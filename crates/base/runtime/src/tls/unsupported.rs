@@ -66,12 +66,13 @@ impl Unsupported {
 
     /// Examines the key in a certificate.
     pub(super) fn of_key(certificate: &[u8]) -> Option<Self> {
-        of_key(Fields::of(certificate)?.key).map(|problem| Self { problem, is_of_ca: false })
+        of_key(CertificateFields::of(certificate)?.key)
+            .map(|problem| Self { problem, is_of_ca: false })
     }
 
     /// Examines the key in a certificate whose private key cannot be loaded.
     pub(super) fn of_own_key(certificate: &[u8]) -> Option<Self> {
-        let bits = rsa_bits(Fields::of(certificate)?.key)?;
+        let bits = rsa_bits(CertificateFields::of(certificate)?.key)?;
         let problem = format!(
             "has an RSA key with {bits} bits, which is not supported for a node or a client (use \
              2048, 3072 or 4096 bits)"
@@ -86,8 +87,9 @@ impl Unsupported {
         others: &[CertificateDer<'_>],
         roots: &[TrustAnchor<'_>],
     ) -> Option<Self> {
-        let own = Fields::of(own)?;
-        let others: Vec<_> = others.iter().take(CHAIN_MAX).filter_map(|c| Fields::of(c)).collect();
+        let own = CertificateFields::of(own)?;
+        let others: Vec<_> =
+            others.iter().take(CHAIN_MAX).filter_map(|c| CertificateFields::of(c)).collect();
         match of_issuers(&own, &others, roots) {
             Some(problem) => Some(Self { problem, is_of_ca: true }),
             None => {
@@ -113,13 +115,13 @@ impl Unsupported {
 /// Returns bytes that differ between certificates of different CAs, unless these share their name
 /// and their certificates lack the identifier of the signing key.
 pub(super) fn issuer_of(certificate: &[u8]) -> Option<Vec<u8>> {
-    let fields = Fields::of(certificate)?;
+    let fields = CertificateFields::of(certificate)?;
     let key_id = fields.extensions().find(|(id, _)| id == AUTHORITY_KEY_ID);
     Some([fields.issuer.whole, key_id.map_or(&[][..], |(_, rest)| rest)].concat())
 }
 
 /// The fields of a certificate (RFC 5280 section 4.1), without their tags.
-pub(super) struct Fields<'a> {
+pub(super) struct CertificateFields<'a> {
     version: u8,
     algorithm: &'a [u8],
     pub(super) issuer: Value<'a>,
@@ -128,7 +130,7 @@ pub(super) struct Fields<'a> {
     extensions: &'a [u8],
 }
 
-impl<'a> Fields<'a> {
+impl<'a> CertificateFields<'a> {
     pub(super) fn of(certificate: &'a [u8]) -> Option<Self> {
         let mut fields = Values(certificate).within(SEQUENCE)?.within(SEQUENCE)?.peekable();
         let version = fields.next_if(|field| field.tag == VERSION);
@@ -183,8 +185,8 @@ impl<'a> Fields<'a> {
 
 /// Returns the first problem of the CAs above `own`.
 fn of_issuers(
-    own: &Fields<'_>,
-    others: &[Fields<'_>],
+    own: &CertificateFields<'_>,
+    others: &[CertificateFields<'_>],
     roots: &[TrustAnchor<'_>],
 ) -> Option<String> {
     let mut issuer = own.issuer;

@@ -17,23 +17,23 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, Sign
 
 use super::keyring::provider;
 use super::problems::explained;
-use super::revocation::List;
+use super::revocation::RevocationList;
 use super::unsupported::Unsupported;
 
 /// Verifies the certificates of servers and of clients.
 #[derive(Debug)]
 pub(super) struct Verifier {
     /// The verifiers that trust the first root CA of each name.
-    first: Pair,
+    first: VerifierPair,
     /// The verifiers for further CAs of the same names, and for other orders of the lists.
-    others: Vec<Pair>,
+    others: Vec<VerifierPair>,
     roots: Vec<TrustAnchor<'static>>,
 }
 
 /// A server and a client verifier with the same root CAs, whose names are distinct, and the same
 /// order of revocation lists.
 #[derive(Debug)]
-struct Pair {
+struct VerifierPair {
     servers: Arc<WebPkiServerVerifier>,
     clients: Arc<dyn ClientCertVerifier>,
 }
@@ -42,20 +42,21 @@ impl Verifier {
     /// Creates the verifier that trusts `roots`.
     pub(super) fn new(
         roots: &[TrustAnchor<'static>],
-        lists: &[List],
+        lists: &[RevocationList],
     ) -> Result<Self, VerifierBuilderError> {
-        let is_of_root = |list: &&List| roots.iter().any(|root| *root.subject == *list.issuer);
+        let is_of_root =
+            |list: &&RevocationList| roots.iter().any(|root| *root.subject == *list.issuer);
         let (of_roots, of_intermediates): (Vec<_>, Vec<_>) = lists.iter().partition(is_of_root);
         let orders = orders(&of_intermediates);
         let mut pairs = Vec::new();
         for roots in with_distinct_names(roots) {
-            let has_signed = |root: &TrustAnchor<'_>, list: &List| {
+            let has_signed = |root: &TrustAnchor<'_>, list: &RevocationList| {
                 *root.subject == *list.issuer && *root.subject_public_key_info == *list.key
             };
             let own = of_roots.iter().filter(|list| roots.iter().any(|one| has_signed(one, list)));
-            let own: Vec<&List> = own.copied().collect();
+            let own: Vec<&RevocationList> = own.copied().collect();
             for order in &orders {
-                pairs.push(Pair::new(roots.clone(), &[own.as_slice(), order].concat())?);
+                pairs.push(VerifierPair::new(roots.clone(), &[own.as_slice(), order].concat())?);
             }
         }
         let mut pairs = pairs.into_iter();
@@ -91,7 +92,7 @@ impl Verifier {
     }
 
     /// Returns the most conclusive result of all verifiers.
-    fn verdict<T>(&self, verify: impl Fn(&Pair) -> Result<T, Error>) -> Result<T, Error> {
+    fn verdict<T>(&self, verify: impl Fn(&VerifierPair) -> Result<T, Error>) -> Result<T, Error> {
         let weight = |result: &Result<T, Error>| match result {
             Err(Error::InvalidCertificate(CertificateError::Revoked)) => 3,
             Ok(_) => 2,
@@ -112,10 +113,10 @@ impl Verifier {
     }
 }
 
-impl Pair {
+impl VerifierPair {
     fn new(
         roots: Vec<TrustAnchor<'static>>,
-        lists: &[&List],
+        lists: &[&RevocationList],
     ) -> Result<Self, VerifierBuilderError> {
         let roots = Arc::new(RootCertStore { roots });
         let lists = || lists.iter().map(|list| list.der.clone());
@@ -146,7 +147,7 @@ fn with_distinct_names(roots: &[TrustAnchor<'static>]) -> Vec<Vec<TrustAnchor<'s
 
 /// Returns orders of `lists` in which each key of a name comes first once. No order omits a list,
 /// so none accepts a revoked certificate.
-fn orders<'a>(lists: &[&'a List]) -> Vec<Vec<&'a List>> {
+fn orders<'a>(lists: &[&'a RevocationList]) -> Vec<Vec<&'a RevocationList>> {
     let mut keys: BTreeMap<&[u8], Vec<&[u8]>> = BTreeMap::new();
     for list in lists {
         let known = keys.entry(&list.issuer).or_default();

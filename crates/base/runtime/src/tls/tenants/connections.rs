@@ -1,8 +1,7 @@
 //! Counts the open connections of each *tenant* (a group of clients with a CA and a keyspace of
 //! their own) against its limit, and closes those that a changed tenant no longer accepts.
 //!
-//! The `Directory` is the current set of tenants. A client *selects* a tenant by the server name
-//! that it dials, by a port, or by its certificate.
+//! A client *selects* a tenant by the server name that it dials, by a port, or by its certificate.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -10,7 +9,7 @@ use std::sync::{Arc, Weak};
 
 use holdfast_env::lock::Mutex;
 
-use super::{Directory, Entrance, Tenant};
+use super::{Ingress, Tenant, TenantIndex};
 use crate::tls::Error;
 use crate::tls::open::{PeerCertificate, prune};
 use crate::tls::verifier::Verifier;
@@ -32,7 +31,7 @@ pub struct Tenancy {
     pub selector: Selector,
     /// The error for every request, if the connection exceeds the tenant's limit.
     pub refusal: Option<String>,
-    counts: Arc<Counts>,
+    counts: Arc<ConnectionCounts>,
 }
 
 /// A way to select a tenant.
@@ -64,7 +63,7 @@ pub struct TenantUsage {
 /// The connections of a tenant. Anyone can dial its name, so those without its certificate are
 /// counted separately, and cannot lock its clients out.
 #[derive(Debug, Default)]
-pub(super) struct Counts {
+pub(super) struct ConnectionCounts {
     /// By [`Tenancy::is_certified`].
     open: [AtomicUsize; 2],
     /// Connections above the limit that are open only to receive the error.
@@ -76,7 +75,7 @@ pub(super) struct Counts {
 #[derive(Clone)]
 pub(in crate::tls) struct Handshake {
     /// The port and the server name (SNI) through which the client has connected.
-    pub entrance: Entrance,
+    pub ingress: Ingress,
     /// The ID of the tenant that the server name or the port selected.
     pub selected: Option<u64>,
     /// The tenant that has accepted the client's certificate.
@@ -109,7 +108,7 @@ impl Tenancy {
             }
             refusal = Some(reason);
         }
-        let dialed = handshake.entrance.server_name.as_deref();
+        let dialed = handshake.ingress.server_name.as_deref();
         let mut hosts = tenant.server_names.iter().map(|name| super::tenant::host_of(name));
         let selector = match handshake.selected {
             None => Selector::Certificate,
@@ -153,18 +152,18 @@ impl TenantUsage {
 }
 
 impl Handshake {
-    /// Whether the handshake would have had the same result under `directory`.
-    pub(super) fn holds(&self, peer: &PeerCertificate, directory: &Directory) -> bool {
-        if directory.selected(&self.entrance).map(|tenant| tenant.id) != self.selected {
+    /// Whether the handshake would have had the same result under `tenant_index`.
+    pub(super) fn holds(&self, peer: &PeerCertificate, tenant_index: &TenantIndex) -> bool {
+        if tenant_index.selected(&self.ingress).map(|tenant| tenant.id) != self.selected {
             return false;
         }
         let Some(chain) = peer.chain.split_first() else { return true };
         if let Some(tenant) = &self.certified
-            && directory.get(&tenant.name).is_some_and(|now| Arc::ptr_eq(now, tenant))
+            && tenant_index.get(&tenant.name).is_some_and(|now| Arc::ptr_eq(now, tenant))
         {
             return true;
         }
-        let verified = directory.verify(chain, &self.entrance, self.verifier.roots(), peer.since);
+        let verified = tenant_index.verify(chain, &self.ingress, self.verifier.roots(), peer.since);
         verified.is_ok_and(|now| now.map(|tenant| tenant.id) == self.certified_id())
     }
 
@@ -180,8 +179,8 @@ impl Connections {
         all.push((Arc::downgrade(peer), Arc::new(handshake)));
     }
 
-    /// Closes the connections whose handshakes do not hold under `directory`.
-    pub(super) fn verify_all(&self, directory: &Directory) {
+    /// Closes the connections whose handshakes do not hold under `tenant_index`.
+    pub(super) fn verify_all(&self, tenant_index: &TenantIndex) {
         let mut open = Vec::new();
         self.0.lock().retain(|(peer, handshake)| {
             open.extend(peer.upgrade().map(|peer| (peer, handshake.clone())));
@@ -191,8 +190,8 @@ impl Connections {
         let mut verdicts = HashMap::new();
         let mut count = 0;
         for (peer, it) in open.iter().filter(|(peer, _)| peer.check().is_ok()) {
-            let key = (&peer.chain, &it.entrance, it.selected, it.certified_id());
-            if !*verdicts.entry(key).or_insert_with(|| it.holds(peer, directory)) {
+            let key = (&peer.chain, &it.ingress, it.selected, it.certified_id());
+            if !*verdicts.entry(key).or_insert_with(|| it.holds(peer, tenant_index)) {
                 peer.refuse();
                 count += 1;
             }

@@ -1,18 +1,17 @@
 //! The fields that link a certificate to the CA that signed it.
 //!
-//! `Values` iterates over DER-encoded values, and `within` enters the next one. `Fields` has the
-//! parsed fields of an X.509 certificate.
+//! `Values` iterates over DER-encoded values, and `within` enters the next one.
 
 use crate::tls::der::{SEQUENCE, Values};
 use crate::tls::revocation::{bits, is_signed_with};
-use crate::tls::unsupported::{AUTHORITY_KEY_ID, Fields};
+use crate::tls::unsupported::{AUTHORITY_KEY_ID, CertificateFields};
 
 const SUBJECT_KEY_ID: &str = "2.5.29.14";
 /// The tag of the key identifier within the identifier of a CA.
 const KEY_ID: u8 = 0x80;
 
 /// One certificate of a chain.
-pub(super) struct Link<'a> {
+pub(super) struct ChainCertificate<'a> {
     pub subject: &'a [u8],
     pub issuer: &'a [u8],
     /// The public key with its algorithm.
@@ -29,10 +28,10 @@ pub(super) struct Link<'a> {
     signature: &'a [u8],
 }
 
-impl<'a> Link<'a> {
+impl<'a> ChainCertificate<'a> {
     /// Reads a certificate; `None` if it is corrupt.
     pub fn of(certificate: &'a [u8]) -> Option<Self> {
-        let fields = Fields::of(certificate)?;
+        let fields = CertificateFields::of(certificate)?;
         let extension = |wanted: &str| {
             let (_, rest) = fields.extensions().find(|(id, _)| id == wanted)?;
             Values(Values(rest).last()?.content).next()

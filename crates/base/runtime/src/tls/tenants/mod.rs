@@ -4,8 +4,7 @@
 //! A server must present its certificate before it sees the client's. So only the server name (SNI)
 //! or the port can select a tenant's certificate, while the client's CA can select its keyspace.
 //!
-//! A `Keyring` holds the node's own certificates, keys and trusted CAs for a port. The `Directory`
-//! is an in-memory index of all tenants.
+//! A `Keyring` holds the node's own certificates, keys and trusted CAs for a port.
 //!
 //! Invariants:
 //! * A chain that involves a tenant's CA never authenticates a node or a user of the cluster, on
@@ -15,9 +14,9 @@
 //! * A connection is closed when a new handshake would be refused, or select another tenant.
 
 mod connections;
-mod directory;
 mod issuers;
 mod tenant;
+mod tenant_index;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -28,8 +27,8 @@ pub use connections::{Selector, Tenancy, TenantUsage};
 pub use tenant::{KeyHash, TenantSettings};
 
 pub(super) use connections::Handshake;
-pub(super) use directory::{Directory, Entrance};
 pub(super) use tenant::Tenant;
+pub(super) use tenant_index::{Ingress, TenantIndex};
 
 use super::open::PeerCertificate;
 use super::{Error, Keyring};
@@ -39,7 +38,7 @@ use connections::Connections;
 #[derive(Default)]
 pub struct Tenants {
     /// The index of all tenants, which is replaced as a whole.
-    directory: Mutex<Arc<Directory>>,
+    tenant_index: Mutex<Arc<TenantIndex>>,
     /// The node's own certificates, that of the client port first.
     keyrings: Mutex<Vec<Weak<Keyring>>>,
     connections: Connections,
@@ -62,7 +61,7 @@ impl Tenants {
     /// connections that they no longer accept. Only one caller at a time may do so. Cost: parsing
     /// the tenants that have changed.
     pub fn replace(&self, all: &[TenantSettings<'_>], retired: BTreeSet<KeyHash>) {
-        let previous = self.directory();
+        let previous = self.tenant_index();
         let tenants = all.iter().filter_map(|settings| {
             let known = previous.get(settings.name);
             let tenant = Tenant::updated(known, settings);
@@ -74,12 +73,12 @@ impl Tenants {
         if are_same && previous.retired == retired {
             return;
         }
-        let directory = Arc::new(Directory::of(tenants, retired));
-        *self.directory.lock() = directory.clone();
-        self.connections.verify_all(&directory);
+        let tenant_index = Arc::new(TenantIndex::of(tenants, retired));
+        *self.tenant_index.lock() = tenant_index.clone();
+        self.connections.verify_all(&tenant_index);
         // A tenant's CA may also be in this node's own files. Only the node that stored the tenant
         // has checked for that, and only in its files.
-        self.keyrings().iter().for_each(|keyring| keyring.compare_with(&directory));
+        self.keyrings().iter().for_each(|keyring| keyring.compare_with(&tenant_index));
     }
 
     fn keyrings(&self) -> Vec<Arc<Keyring>> {
@@ -106,45 +105,45 @@ impl Tenants {
 
     /// Whether `keyspace` is that of a tenant.
     pub fn has(&self, keyspace: &str) -> bool {
-        self.directory.lock().get(keyspace).is_some()
+        self.tenant_index.lock().get(keyspace).is_some()
     }
 
     /// Whether there are no tenants.
     pub fn is_empty(&self) -> bool {
-        self.directory.lock().is_empty()
+        self.tenant_index.lock().is_empty()
     }
 
     /// Whether `host` is a server name of a tenant.
     pub fn has_server_name(&self, host: &str) -> bool {
-        self.directory.lock().named(&host.to_ascii_lowercase()).is_some()
+        self.tenant_index.lock().named(&host.to_ascii_lowercase()).is_some()
     }
 
     /// Returns the server names of a tenant, each with its port if it has one.
     pub fn server_names(&self, tenant: &str) -> Vec<String> {
-        self.directory().get(tenant).map(|found| found.server_names.clone()).unwrap_or_default()
+        self.tenant_index().get(tenant).map(|found| found.server_names.clone()).unwrap_or_default()
     }
 
     /// Returns the state of each tenant on this node, by name.
     pub fn usage(&self) -> Vec<TenantUsage> {
-        self.directory().all().map(|tenant| TenantUsage::of(tenant)).collect()
+        self.tenant_index().all().map(|tenant| TenantUsage::of(tenant)).collect()
     }
 
-    pub(super) fn directory(&self) -> Arc<Directory> {
-        self.directory.lock().clone()
+    pub(super) fn tenant_index(&self) -> Arc<TenantIndex> {
+        self.tenant_index.lock().clone()
     }
 
-    /// Registers an open connection, whose handshake began under `directory`.
-    pub(super) fn note(
+    /// Registers an open connection, whose handshake began under `tenant_index`.
+    pub(super) fn register_connection(
         &self,
         handshake: Handshake,
         peer: &Arc<PeerCertificate>,
-        directory: &Arc<Directory>,
+        tenant_index: &Arc<TenantIndex>,
     ) {
         self.connections.add(handshake.clone(), peer);
         // If the tenants changed during the handshake, `replace` has missed this connection. So
         // close it unless the handshake `holds`, that is, would have the same result now.
-        let current = self.directory();
-        if !Arc::ptr_eq(&current, directory) && !handshake.holds(peer, &current) {
+        let current = self.tenant_index();
+        if !Arc::ptr_eq(&current, tenant_index) && !handshake.holds(peer, &current) {
             peer.refuse();
         }
     }

@@ -1,9 +1,8 @@
 //! Validates the settings of one *tenant*, a group of clients with a CA and a keyspace of their
 //! own, and parses them for TLS handshakes.
 //!
-//! A `Link` is one parsed certificate of a chain. The `Verifier` checks client certificates against
-//! the tenant's CAs and revocation lists. `Unsupported` describes a feature of a certificate that
-//! cannot be used.
+//! The `Verifier` checks client certificates against the tenant's CAs and revocation lists.
+//! `Unsupported` describes a feature of a certificate that cannot be used.
 
 use std::sync::Arc;
 
@@ -15,9 +14,9 @@ use rustls::sign::CertifiedKey;
 use rustls::{InconsistentKeys, RootCertStore};
 use sha2::{Digest, Sha256};
 
-use super::connections::Counts;
-use super::issuers::Link;
-use crate::tls::keyring::{Material, provider};
+use super::connections::ConnectionCounts;
+use super::issuers::ChainCertificate;
+use crate::tls::keyring::{TlsMaterial, provider};
 use crate::tls::verifier::Verifier;
 use crate::tls::{Certificate, Error, Keyring, Unsupported, date, pem, problems, revocation};
 
@@ -65,7 +64,7 @@ pub(in crate::tls) struct Tenant {
     pub(super) revision: u64,
     pub(super) server_names: Vec<String>,
     pub(super) requires_address: bool,
-    pub(super) authorities: Vec<Authority>,
+    pub(super) authorities: Vec<TenantCa>,
     /// The certificates of `authorities`.
     pub(super) trusted: Vec<CertificateDer<'static>>,
     pub verifier: Verifier,
@@ -74,11 +73,11 @@ pub(in crate::tls) struct Tenant {
     pub(super) connections_max: usize,
     pub(super) expires_at_s: u64,
     /// Its numbers of connections, which survive a change of its settings.
-    pub(super) counts: Arc<Counts>,
+    pub(super) counts: Arc<ConnectionCounts>,
 }
 
 /// A CA of a tenant: its name, its public key and the identifier of that key.
-pub(super) struct Authority {
+pub(super) struct TenantCa {
     pub subject: Box<[u8]>,
     pub key: Arc<[u8]>,
     pub key_id: Box<[u8]>,
@@ -97,7 +96,7 @@ impl Tenant {
         let trusted = certificates(CLIENT_CA, settings.client_ca)?;
         let chain = settings.chain()?;
         let expiries = trusted.iter().chain(&chain).filter_map(|one| Certificate::read(one));
-        let authority = |link: Link<'_>| Authority {
+        let authority = |link: ChainCertificate<'_>| TenantCa {
             subject: link.subject.into(),
             key: link.key.into(),
             key_id: link.key_id.into(),
@@ -139,7 +138,7 @@ impl TenantSettings<'_> {
             if let Some(problem) = Unsupported::of_ca(&authority) {
                 return Err(bad(CLIENT_CA, &problem.to_string()));
             }
-            if Link::of(&authority).is_some_and(|link| !link.may_be_ca) {
+            if ChainCertificate::of(&authority).is_some_and(|link| !link.may_be_ca) {
                 return Err(bad(CLIENT_CA, "has a certificate that is not a CA; pass its issuer"));
             }
         }
@@ -178,14 +177,14 @@ impl TenantSettings<'_> {
         let own = certificates(CLIENT_CA, self.client_ca)?;
         let own: Vec<_> = links(&own).collect();
         // Most CAs are self-signed, and a signature takes long to try with a thousand others.
-        let is_issued = |link: &Link<'_>| link.issuer != link.subject;
+        let is_issued = |link: &ChainCertificate<'_>| link.issuer != link.subject;
         for other in others {
             let name = other.name;
             if let Some(host) = self.hosts().find(|host| other.hosts().any(|used| used == *host)) {
                 let problem = format!("server name {host:?} belongs to tenant {name:?}");
                 return Err(Error(format!("{problem}; choose another one")));
             }
-            let is_below = |lower: &Link<'_>, upper: &Link<'_>| {
+            let is_below = |lower: &ChainCertificate<'_>, upper: &ChainCertificate<'_>| {
                 lower.key == upper.key
                     || is_issued(lower) && lower.is_below(upper.subject, upper.key)
             };
@@ -246,7 +245,7 @@ impl TenantSettings<'_> {
 }
 
 /// Whether one of a tenant's CAs is also in the node's own files, or next to a CA there.
-pub(super) fn is_related(trusted: &[CertificateDer<'_>], material: &Material) -> bool {
+pub(super) fn is_related(trusted: &[CertificateDer<'_>], material: &TlsMaterial) -> bool {
     let of_node = material.key.as_ref().map_or(&[][..], |key| &key.cert);
     links(trusted).any(|own| {
         let mut roots = material.verifier.roots().iter();
@@ -278,8 +277,8 @@ fn dns_name(name: &str) -> Result<DnsName<'_>, Error> {
     })
 }
 
-fn links<'a>(certificates: &'a [CertificateDer<'_>]) -> impl Iterator<Item = Link<'a>> {
-    certificates.iter().filter_map(|one| Link::of(one))
+fn links<'a>(certificates: &'a [CertificateDer<'_>]) -> impl Iterator<Item = ChainCertificate<'a>> {
+    certificates.iter().filter_map(|one| ChainCertificate::of(one))
 }
 
 fn certificates(what: &str, text: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {

@@ -1,8 +1,7 @@
 //! An immutable index of all *tenants* (groups of clients with a CA and a keyspace of their own),
 //! which finds the tenant of a connection by its server name, its port or its certificate.
 //!
-//! A [`Link`] is one parsed certificate of a chain. [`Material`] is the content of the node's own
-//! certificate files.
+//! [`TlsMaterial`] is the content of the node's own certificate files.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -10,9 +9,9 @@ use std::sync::Arc;
 use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use rustls::{CertificateError, Error};
 
-use super::issuers::Link;
-use super::tenant::{Authority, KeyHash, Tenant, host_of, is_related, key_hash};
-use crate::tls::keyring::Material;
+use super::issuers::ChainCertificate;
+use super::tenant::{KeyHash, Tenant, TenantCa, host_of, is_related, key_hash};
+use crate::tls::keyring::TlsMaterial;
 use crate::tls::problems::refusal;
 
 /// Maximum number of signatures that are tried in search of a client's CA. Many CAs can have one
@@ -21,7 +20,7 @@ const GUESSES_MAX: usize = 64;
 
 /// The port and the server name (SNI) through which a connection has arrived.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(in crate::tls) struct Entrance {
+pub(in crate::tls) struct Ingress {
     /// Whether the port serves tenants.
     pub admits_tenants: bool,
     /// The keyspace to which the port is dedicated.
@@ -32,7 +31,7 @@ pub(in crate::tls) struct Entrance {
 
 /// The tenants, indexed by name, by server name and by the key of their CAs.
 #[derive(Default)]
-pub(in crate::tls) struct Directory {
+pub(in crate::tls) struct TenantIndex {
     by_name: BTreeMap<Arc<str>, Arc<Tenant>>,
     by_server_name: HashMap<String, Arc<Tenant>>,
     by_key: HashMap<Arc<[u8]>, Arc<Tenant>>,
@@ -40,19 +39,19 @@ pub(in crate::tls) struct Directory {
     pub(super) retired: BTreeSet<KeyHash>,
 }
 
-impl Directory {
+impl TenantIndex {
     pub(super) fn of(tenants: Vec<Arc<Tenant>>, retired: BTreeSet<KeyHash>) -> Self {
-        let mut directory = Self { retired, ..Self::default() };
+        let mut tenant_index = Self { retired, ..Self::default() };
         for tenant in tenants {
             for name in &tenant.server_names {
-                directory.by_server_name.insert(host_of(name).to_owned(), tenant.clone());
+                tenant_index.by_server_name.insert(host_of(name).to_owned(), tenant.clone());
             }
             for authority in &tenant.authorities {
-                directory.by_key.insert(authority.key.clone(), tenant.clone());
+                tenant_index.by_key.insert(authority.key.clone(), tenant.clone());
             }
-            directory.by_name.insert(tenant.name.clone(), tenant);
+            tenant_index.by_name.insert(tenant.name.clone(), tenant);
         }
-        directory
+        tenant_index
     }
 
     pub fn is_empty(&self) -> bool {
@@ -74,21 +73,21 @@ impl Directory {
     /// Whether the clients of some tenant can connect without a server name or a `dedicated` port.
     /// `dedicated` names the tenants that have their own port. The clients of a tenant with
     /// `requires_address` must use its server name or port, if it has either.
-    pub fn has_unaddressed(&self, dedicated: &BTreeSet<Arc<str>>) -> bool {
+    pub fn has_certificate_only_tenant(&self, dedicated: &BTreeSet<Arc<str>>) -> bool {
         self.all().any(|one| {
             !one.requires_address || one.server_names.is_empty() && !dedicated.contains(&one.name)
         })
     }
 
     /// Returns the tenant that a connection selects before it presents a certificate.
-    pub fn selected(&self, entrance: &Entrance) -> Option<&Arc<Tenant>> {
-        let by_name = entrance.server_name.as_deref().and_then(|host| self.named(host));
-        by_name.or_else(|| self.get(entrance.keyspace.as_deref()?))
+    pub fn selected(&self, ingress: &Ingress) -> Option<&Arc<Tenant>> {
+        let by_name = ingress.server_name.as_deref().and_then(|host| self.named(host));
+        by_name.or_else(|| self.get(ingress.keyspace.as_deref()?))
     }
 
     /// Describes a CA in the node's own files that is or was a tenant's, or is *linked* to a
     /// tenant's CA: one of the two has signed the other.
-    pub fn conflict(&self, material: &Material) -> Option<String> {
+    pub fn conflict(&self, material: &TlsMaterial) -> Option<String> {
         if let Some(tenant) = self.all().find(|tenant| is_related(&tenant.trusted, material)) {
             return Some(format!("a CA of tenant {:?}, or one that is linked to it", tenant.name));
         }
@@ -102,7 +101,7 @@ impl Directory {
 
     /// Whether a chain could satisfy the node's own CAs, `roots`, through a retired CA. A root CA
     /// in the chain itself does not count, because it makes no certificate valid.
-    fn has_retired(&self, links: &[Link<'_>], roots: &[TrustAnchor<'_>]) -> bool {
+    fn has_retired(&self, links: &[ChainCertificate<'_>], roots: &[TrustAnchor<'_>]) -> bool {
         let mut retired = roots.iter().filter(|it| self.is_retired(&it.subject_public_key_info));
         links.iter().any(|link| link.issuer != link.subject && self.is_retired(link.key))
             || retired.any(|root| {
@@ -115,7 +114,7 @@ impl Directory {
     pub fn verify(
         &self,
         (own, others): (&CertificateDer<'_>, &[CertificateDer<'_>]),
-        entrance: &Entrance,
+        ingress: &Ingress,
         roots: &[TrustAnchor<'_>],
         now: UnixTime,
     ) -> Result<Option<&Arc<Tenant>>, Error> {
@@ -123,8 +122,8 @@ impl Directory {
             return Ok(None);
         }
         let links = std::iter::once(&**own).chain(others.iter().map(|other| &**other));
-        let links: Option<Vec<_>> = links.map(Link::of).collect();
-        let selected = self.selected(entrance);
+        let links: Option<Vec<_>> = links.map(ChainCertificate::of).collect();
+        let selected = self.selected(ingress);
         let links = links.ok_or(CertificateError::BadEncoding)?;
         // The tenants that have a CA in this chain.
         let involved = self.involved(&links, selected, roots);
@@ -140,10 +139,10 @@ impl Directory {
         if let Some(other) = involved.iter().find(|other| other.name != *name) {
             return refused(&format!("but its chain also has a CA of tenant {:?}", other.name));
         }
-        if !entrance.admits_tenants {
+        if !ingress.admits_tenants {
             return refused("but tenants may connect only to client ports");
         }
-        let wanted = selected.map(|tenant| &tenant.name).or(entrance.keyspace.as_ref());
+        let wanted = selected.map(|tenant| &tenant.name).or(ingress.keyspace.as_ref());
         if let Some(wanted) = wanted.filter(|wanted| *wanted != name) {
             return refused(&format!("but the server name or port is that of {wanted:?}"));
         }
@@ -157,7 +156,7 @@ impl Directory {
     /// Both are always found. A client that misleads the rest of the search is merely refused.
     fn involved<'a>(
         &'a self,
-        links: &[Link<'_>],
+        links: &[ChainCertificate<'_>],
         selected: Option<&'a Arc<Tenant>>,
         roots: &[TrustAnchor<'_>],
     ) -> Vec<&'a Arc<Tenant>> {
@@ -178,7 +177,7 @@ impl Directory {
     }
 }
 
-fn may_have_signed(authority: &Authority, link: &Link<'_>) -> bool {
+fn may_have_signed(authority: &TenantCa, link: &ChainCertificate<'_>) -> bool {
     let ids = [&*authority.key_id, link.issuer_key_id];
     (ids[0] == ids[1] || ids.iter().any(|id| id.is_empty())) && *authority.subject == *link.issuer
 }

@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 ///
 /// rustc splits a crate into codegen units. Each has its own copy of the async functions that are
 /// awaited in it, and of all that these await. Use this for long functions with many callers:
-/// `apart(pin!(future)).await`. Unlike a box, it allocates nothing.
+/// `out_of_line(pin!(future)).await`. Unlike a box, it allocates nothing.
 pub fn apart<F: Future>(mut future: Pin<&mut F>) -> impl Future<Output = F::Output> {
     poll_fn(move |context| poll(future.as_mut(), context))
 }

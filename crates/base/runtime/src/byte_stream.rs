@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-use crate::tls::{Encrypted, ServerTls};
+use crate::tls::{ServerTls, TlsConnection};
 
 /// A stream of bytes in both directions, over whatever a simulated network uses.
 pub trait Transport: AsyncRead + AsyncWrite + Send + Unpin + Debug {}
@@ -18,17 +18,17 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + Debug> Transport for T {}
 
 /// Real TCP is not boxed: the hot path has no virtual call, with or without encryption.
 #[derive(Debug)]
-pub(crate) enum Carrier {
+pub(crate) enum ByteStream {
     Tcp(TcpStream),
-    /// An encrypted connection over another carrier.
-    Tls(Box<Encrypted>),
+    /// An encrypted connection over another byte stream.
+    Tls(Box<TlsConnection>),
     /// An accepted connection before its TLS handshake. Nothing can be read or written, so a server
     /// that forgets the handshake serves no client.
-    Waiting(Box<Carrier>, ServerTls),
+    BeforeHandshake(Box<ByteStream>, ServerTls),
     Other(Box<dyn Transport>),
 }
 
-impl Carrier {
+impl ByteStream {
     /// Registers the socket with the current runtime instead of its previous one.
     pub(crate) fn register(&mut self) -> io::Result<()> {
         match self {
@@ -36,8 +36,8 @@ impl Carrier {
                 *stream = TcpStream::from_std(stream.as_fd().try_clone_to_owned()?.into())?;
                 Ok(())
             }
-            Self::Tls(stream) => stream.carrier().register(),
-            Self::Waiting(..) | Self::Other(_) => Ok(()),
+            Self::Tls(stream) => stream.byte_stream().register(),
+            Self::BeforeHandshake(..) | Self::Other(_) => Ok(()),
         }
     }
 }
@@ -46,38 +46,38 @@ fn no_handshake<T>() -> Poll<io::Result<T>> {
     Poll::Ready(Err(io::Error::new(io::ErrorKind::NotConnected, "the handshake has not completed")))
 }
 
-/// Calls a method of the stream of a carrier.
-macro_rules! carried {
-    ($carrier:expr, $stream:ident => $call:expr) => {
-        match $carrier.get_mut() {
-            Carrier::Tcp($stream) => $call,
-            Carrier::Tls(stream) => {
+/// Forwards a call to the stream within a [`ByteStream`].
+macro_rules! forward {
+    ($byte_stream:expr, $stream:ident => $call:expr) => {
+        match $byte_stream.get_mut() {
+            ByteStream::Tcp($stream) => $call,
+            ByteStream::Tls(stream) => {
                 let $stream = &mut **stream;
                 $call
             }
-            Carrier::Waiting(..) => no_handshake(),
-            Carrier::Other($stream) => $call,
+            ByteStream::BeforeHandshake(..) => no_handshake(),
+            ByteStream::Other($stream) => $call,
         }
     };
 }
 
-impl AsyncRead for Carrier {
+impl AsyncRead for ByteStream {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        carried!(self, stream => Pin::new(stream).poll_read(context, buffer))
+        forward!(self, stream => Pin::new(stream).poll_read(context, buffer))
     }
 }
 
-impl AsyncWrite for Carrier {
+impl AsyncWrite for ByteStream {
     fn poll_write(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        carried!(self, stream => Pin::new(stream).poll_write(context, bytes))
+        forward!(self, stream => Pin::new(stream).poll_write(context, bytes))
     }
 
     fn poll_write_vectored(
@@ -85,14 +85,14 @@ impl AsyncWrite for Carrier {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        carried!(self, stream => Pin::new(stream).poll_write_vectored(context, slices))
+        forward!(self, stream => Pin::new(stream).poll_write_vectored(context, slices))
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        carried!(self, stream => Pin::new(stream).poll_flush(context))
+        forward!(self, stream => Pin::new(stream).poll_flush(context))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        carried!(self, stream => Pin::new(stream).poll_shutdown(context))
+        forward!(self, stream => Pin::new(stream).poll_shutdown(context))
     }
 }
