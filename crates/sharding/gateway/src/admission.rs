@@ -5,9 +5,9 @@
 //! users, whom only its replicas know. The cluster-wide users and roles, which every node knows,
 //! are the *cluster's rules*.
 //!
-//! A *range* is a shard, and range 0 holds the cluster's metadata. A `Call` is a request's caller
-//! and deadline. It is *direct* if this node must serve it without forwarding. A `Locator`
-//! addresses a range, and the `Topology` resolves it with this node's map.
+//! A *range* is a shard, and range 0 holds the cluster's metadata. A request is *direct* if this
+//! node must serve it without forwarding. A `Locator` addresses a range, and the `Topology`
+//! resolves it with this node's map.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,7 +52,6 @@ impl Admission {
     /// Admits a request to `keyspace`. If this node's copy of the map lacks the keyspace, range 0
     /// is consulted first, so that no request is rejected because the copy lags.
     pub(crate) async fn check_access(&self, call: &Call, keyspace: &str) -> Result<(), ApiError> {
-        // `admit` fails while this node is starting or draining.
         self.topology.local.admit()?;
         // Checked before any message repeats the name.
         at_most("keyspace name size in bytes", NAME_BYTES_MAX, keyspace.len())?;
@@ -60,11 +59,11 @@ impl Admission {
         // exists.
         let access = Access::In { keyspace, verb: Verb::Any, keys: Keys::None };
         // A caller that the cluster's rules reject may still be one of the keyspace's own users.
-        match self.authorizer.permit(&call.identity, access) {
+        match self.authorizer.authorize(&call.identity, access) {
             Err(error)
                 if error.is_about_caller()
                     && call.identity.may_be_of_keyspace()
-                    && self.authorizer.may_ask_keyspace(&call.identity, keyspace) =>
+                    && self.authorizer.may_be_keyspace_user(&call.identity, keyspace) =>
             {
                 return self.check_own_user(call, keyspace).await;
             }
@@ -168,7 +167,7 @@ impl Admission {
 
     /// Like [`Self::require`], but the leader decides if it can be reached: this node may not know
     /// yet that authentication was enabled.
-    pub(crate) async fn require_now(
+    pub(crate) async fn require_role_at_leader(
         &self,
         call: &Call,
         keyspace: &str,

@@ -2,26 +2,26 @@
 //!
 //! A record needs both the request and its result, but running a request consumes it. So it is
 //! described first, and recorded later. For example, to drop the keyspace `shop`:
-//! 1. The handler calls `note_keyspace`, which returns an `AuditContext` with the description: an
-//!    administrative request, its method, and `shop`.
-//! 2. It passes that context to `recorded`, which wraps the request's future.
+//! 1. The handler calls `prepare_for_keyspace`, which returns an `AuditContext` with the
+//!    description: an administrative request, its method, and `shop`.
+//! 2. It passes that context to `with_audit`, which wraps the request's future.
 //! 3. The records are written when the future completes, or when the caller disconnects. Those of a
 //!    stream are written with its first item.
 //!
 //! A rejected caller gets its error only after its records are written. The error may be delayed
-//! further, so that its timing does not reveal which users exist; see [`Authorizer::refuse`]. The
-//! cluster's own requests (`is_system`) are never recorded.
+//! further, so that its timing does not reveal which users exist; see
+//! [`Authorizer::delay_rejection`]. The cluster's own requests (`is_system`) are never recorded.
 //!
 //! Types from other modules:
 //! * `Steps` describes a request: its class (such as read, write or admin), its method, and its
 //!   keys. `Steps::Whole` has a text in place of keys.
 //! * `Audit` is the log with its settings. An `AuditedCall` is a described request that these
 //!   settings may record.
-//! * A `Call` has the caller's identity and the deadline.
 
 use std::fmt::Display;
 use std::sync::Arc;
 
+use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, stream};
 use holdfast_env::Clock;
 use holdfast_kv as kv;
@@ -32,7 +32,7 @@ use crate::audit::{Audit, AuditedCall, Class, Common, Ended, Records, Steps, Who
 use crate::parts::GatewayParts;
 use crate::permissions::Authorizer;
 use crate::topology::Topology;
-use crate::types::{ApiError, ApiResponse, Call, ItemFound, ItemWritten, Items, Reply};
+use crate::types::{ApiError, ApiResponse, Call, ItemFound, ItemWritten, Reply};
 
 /// Writes the records of requests to the audit log.
 pub(crate) struct Auditor {
@@ -47,9 +47,9 @@ pub(crate) struct Auditor {
 pub(crate) struct AuditContext<'a> {
     authorizer: &'a Authorizer,
     /// An authentication or authorization error is held back until this time, if there is one.
-    refused_from: Option<Deadline>,
+    reject_not_before: Option<Deadline>,
     /// `None` if the request can have no record.
-    noted: Option<PendingRecords<'a>>,
+    pending: Option<PendingRecords<'a>>,
 }
 
 /// A request that may have to be recorded.
@@ -89,67 +89,67 @@ impl Auditor {
         if call.identity.is_system() { None } else { audit.audited(keyspace, describe) }
     }
 
-    /// Prepares the records of a request to a keyspace, for [`Recorded::recorded`].
+    /// Prepares the records of a request to a keyspace, for [`WithAudit::with_audit`].
     #[inline]
-    pub(crate) fn note<'a>(
+    pub(crate) fn prepare<'a>(
         &'a self,
         call: &'a Call,
         keyspace: &str,
         describe: impl FnOnce() -> Steps,
     ) -> AuditContext<'a> {
-        self.begun(call, self.audited(call, Some(keyspace), describe))
+        self.new_context(call, self.audited(call, Some(keyspace), describe))
     }
 
     /// Does the same for a change of a whole keyspace.
-    pub(crate) fn note_keyspace<'a>(
+    pub(crate) fn prepare_for_keyspace<'a>(
         &'a self,
         call: &'a Call,
         method: &'static str,
         keyspace: &str,
     ) -> AuditContext<'a> {
-        self.note(call, keyspace, || Steps::Whole(Class::Admin, method, String::new()))
+        self.prepare(call, keyspace, || Steps::Whole(Class::Admin, method, String::new()))
     }
 
     /// Does the same for the replacement of the keyspace `name` by the keyspace `with`.
-    pub(crate) fn note_replacement<'a>(
+    pub(crate) fn prepare_for_replacement<'a>(
         &'a self,
         call: &'a Call,
         method: &'static str,
         name: &str,
         with: &str,
     ) -> AuditContext<'a> {
-        self.note(call, name, || Steps::Whole(Class::Admin, method, format!("with {with}")))
+        self.prepare(call, name, || Steps::Whole(Class::Admin, method, format!("with {with}")))
     }
 
     /// Does the same for a change of the cluster, or of the part of it that `target` names.
-    pub(crate) fn note_cluster<'a>(
+    pub(crate) fn prepare_for_cluster<'a>(
         &'a self,
         call: &'a Call,
         method: &'static str,
         target: impl Display,
     ) -> AuditContext<'a> {
-        self.note_change(call, || Steps::Whole(Class::Admin, method, target.to_string()))
+        self.prepare_for_change(call, || Steps::Whole(Class::Admin, method, target.to_string()))
     }
 
     /// Does the same for a change of the cluster with these steps.
-    pub(crate) fn note_change<'a>(
+    pub(crate) fn prepare_for_change<'a>(
         &'a self,
         call: &'a Call,
         describe: impl FnOnce() -> Steps,
     ) -> AuditContext<'a> {
-        self.begun(call, self.audited(call, None, describe))
+        self.new_context(call, self.audited(call, None, describe))
     }
 
     /// Returns the context of a request that starts now.
     #[inline]
-    fn begun<'a>(&'a self, call: &'a Call, audited: Option<AuditedCall>) -> AuditContext<'a> {
-        let refused_from = self.authorizer.refused_from(&call.identity);
-        let noted = audited.and_then(|audited| self.noted(call, audited));
-        AuditContext { authorizer: &self.authorizer, refused_from, noted }
+    fn new_context<'a>(&'a self, call: &'a Call, audited: Option<AuditedCall>) -> AuditContext<'a> {
+        let reject_not_before = self.authorizer.reject_not_before(&call.identity);
+        let pending = audited.and_then(|audited| self.pending(call, audited));
+        AuditContext { authorizer: &self.authorizer, reject_not_before, pending }
     }
 
     /// Returns the records to write once the request completes; `None` if auditing is disabled.
-    fn noted<'a>(&'a self, call: &'a Call, audited: AuditedCall) -> Option<PendingRecords<'a>> {
+    fn pending<'a>(&'a self, call: &'a Call, audited: AuditedCall) -> Option<PendingRecords<'a>> {
         Some(PendingRecords {
             auditor: self,
             audit: self.audit.as_deref()?,
@@ -169,42 +169,44 @@ impl Auditor {
         audited: Option<AuditedCall>,
         result: &Result<T, ApiError>,
     ) {
-        if let Some(mut noted) = audited.and_then(|audited| self.noted(call, audited)) {
-            noted.end(&result.as_ref().map_or_else(Ended::Failed, done));
+        if let Some(mut pending) = audited.and_then(|audited| self.pending(call, audited)) {
+            pending.end(&result.as_ref().map_or_else(Ended::Failed, plain_outcome));
         }
     }
 
-    /// Adds the records of `audited` to a stream, and has a caller that is refused wait.
-    pub(crate) fn recorded_items<T: Send + 'static>(
+    /// Adds the records of `audited` to a stream, and delays the error of a rejected caller.
+    pub(crate) fn audit_stream<T: Send + 'static>(
         self: &Arc<Self>,
         call: &Call,
         audited: Option<AuditedCall>,
-        items: Items<T>,
-    ) -> Items<T> {
+        items: BoxStream<'static, Result<T, ApiError>>,
+    ) -> BoxStream<'static, Result<T, ApiError>> {
         // If every caller may do everything, a refusal has nothing to hide.
-        if audited.is_none() && self.authorizer.is_open() {
+        if audited.is_none() && self.authorizer.allows_everyone() {
             return items;
         }
-        let refused_from = self.authorizer.refused_from(&call.identity);
+        let reject_not_before = self.authorizer.reject_not_before(&call.identity);
         let auditor = self.clone();
         let call = call.clone();
         let begun = async move {
-            let (mut items, mut noted) =
-                (items, audited.and_then(|audited| auditor.noted(&call, audited)));
-            if let Some(noted) = &mut noted
-                && let Err(error) = noted.begin()
+            let (mut items, mut pending) =
+                (items, audited.and_then(|audited| auditor.pending(&call, audited)));
+            if let Some(pending) = &mut pending
+                && let Err(error) = pending.begin()
             {
                 return stream::iter([Err::<T, _>(error)]).boxed();
             }
             let first = items.next().await;
-            if let Some(mut noted) = noted {
-                noted.end(&match &first {
+            if let Some(mut pending) = pending {
+                pending.end(&match &first {
                     Some(Err(error)) => Ended::Failed(error),
-                    _ => done(&()),
+                    _ => plain_outcome(&()),
                 });
             }
             let first = match first {
-                Some(Err(error)) => Some(Err(auditor.authorizer.refuse(error, refused_from).await)),
+                Some(Err(error)) => {
+                    Some(Err(auditor.authorizer.delay_rejection(error, reject_not_before).await))
+                }
                 first => first,
             };
             stream::iter(first).chain(items).boxed()
@@ -215,7 +217,7 @@ impl Auditor {
 
     /// Returns the verdict on a read that only administrators may make, after recording a
     /// refusal.
-    pub(crate) fn record_refusal(
+    pub(crate) fn record_if_denied(
         &self,
         call: &Call,
         method: &'static str,
@@ -294,24 +296,29 @@ impl Drop for PendingRecords<'_> {
 }
 
 /// The future of a request that may have to be recorded.
-pub(crate) trait Recorded<'a, T> {
+pub(crate) trait WithAudit<'a, T> {
     /// Boxes the request, with its records if it can have any. `outcome_of` derives the outcome
     /// from the response. A rejected caller is delayed afterwards.
-    fn recorded(self, begun: AuditContext<'a>, outcome_of: fn(&T) -> Ended<'_>) -> Reply<'a, T>;
+    fn with_audit(self, context: AuditContext<'a>, outcome_of: fn(&T) -> Ended<'_>)
+    -> Reply<'a, T>;
 }
 
-impl<'a, T, F> Recorded<'a, T> for F
+impl<'a, T, F> WithAudit<'a, T> for F
 where
     T: Send + 'a,
     F: Future<Output = Result<T, ApiError>> + Send + 'a,
 {
     #[inline]
-    fn recorded(self, begun: AuditContext<'a>, outcome_of: fn(&T) -> Ended<'_>) -> Reply<'a, T> {
-        let AuditContext { authorizer, refused_from, noted } = begun;
-        match noted {
-            None => authorizer.delay_refusal(self, refused_from),
+    fn with_audit(
+        self,
+        context: AuditContext<'a>,
+        outcome_of: fn(&T) -> Ended<'_>,
+    ) -> Reply<'a, T> {
+        let AuditContext { authorizer, reject_not_before, pending } = context;
+        match pending {
+            None => authorizer.with_rejection_delay(self, reject_not_before),
             // Boxed separately, or the enclosing future would store it twice.
-            Some(noted) => noted.around(self.boxed(), refused_from, outcome_of),
+            Some(pending) => pending.wrap(self.boxed(), reject_not_before, outcome_of),
         }
     }
 }
@@ -319,62 +326,64 @@ where
 impl<'a> PendingRecords<'a> {
     /// Adds the records to `call`. This is generic only over the response type, so that it is not
     /// compiled for each method.
-    fn around<T: Send + 'a>(
+    fn wrap<T: Send + 'a>(
         mut self,
         call: Reply<'a, T>,
-        refused_from: Option<Deadline>,
+        reject_not_before: Option<Deadline>,
         outcome_of: fn(&T) -> Ended<'_>,
     ) -> Reply<'a, T> {
         let auditor = self.auditor;
-        let recorded = async move {
+        let with_audit = async move {
             self.begin()?;
             let result = call.await;
             self.end(&result.as_ref().map_or_else(Ended::Failed, outcome_of));
             result
         };
-        auditor.authorizer.delay_refusal(recorded, refused_from)
+        auditor.authorizer.with_rejection_delay(with_audit, reject_not_before)
     }
 }
 
 /// The outcome of a successful request without a revision.
-pub(crate) fn done<T>(_: &T) -> Ended<'_> {
+pub(crate) fn plain_outcome<T>(_: &T) -> Ended<'_> {
     Ended::Done { revision: 0, has_changed: true }
 }
 
-/// The end of a login.
-pub(crate) fn logged_in<T>(_: &T) -> Ended<'_> {
+/// The outcome of a login.
+pub(crate) fn login_outcome<T>(_: &T) -> Ended<'_> {
     Ended::LoggedIn
 }
 
 /// The outcome of a successful request, at the revision of its response.
-pub(crate) fn done_at<T>(answer: &ApiResponse<T>) -> Ended<'_> {
-    done_if(answer, true)
+pub(crate) fn outcome_at_revision<T>(response: &ApiResponse<T>) -> Ended<'_> {
+    outcome_if_changed(response, true)
 }
 
 /// The outcome of a request that may have changed nothing.
-pub(crate) fn done_if<T>(answer: &ApiResponse<T>, has_changed: bool) -> Ended<'_> {
-    Ended::Done { revision: answer.header.revision.0, has_changed }
+pub(crate) fn outcome_if_changed<T>(response: &ApiResponse<T>, has_changed: bool) -> Ended<'_> {
+    Ended::Done { revision: response.header.revision.0, has_changed }
 }
 
-/// The end of an operation.
-pub(crate) fn ran(answer: &ApiResponse<kv::Outcome>) -> Ended<'_> {
-    Ended::Ran(answer.header.revision.0, &answer.value)
+/// The outcome of a write or a transaction.
+pub(crate) fn write_outcome(response: &ApiResponse<kv::Outcome>) -> Ended<'_> {
+    Ended::Ran(response.header.revision.0, &response.value)
 }
 
-/// The end of a read with etcd's semantics.
-pub(crate) fn ran_read(answer: &ApiResponse<kv::EtcdOutcome>) -> Ended<'_> {
-    Ended::Read(answer.header.revision.0, &answer.value)
+/// The outcome of a read with etcd's semantics.
+pub(crate) fn etcd_read_outcome(response: &ApiResponse<kv::EtcdOutcome>) -> Ended<'_> {
+    Ended::Read(response.header.revision.0, &response.value)
 }
 
-/// The ends of the writes of a batch.
-pub(crate) fn each_ran(answer: &ApiResponse<Vec<ItemWritten>>) -> Ended<'_> {
-    let ends = answer.value.iter().map(|item| item.as_ref().map_or_else(Ended::Failed, ran));
+/// The outcomes of the writes of a batch.
+pub(crate) fn batch_write_outcome(response: &ApiResponse<Vec<ItemWritten>>) -> Ended<'_> {
+    let ends =
+        response.value.iter().map(|item| item.as_ref().map_or_else(Ended::Failed, write_outcome));
     Ended::Items(ends.collect())
 }
 
-/// The ends of the reads of a batch.
-pub(crate) fn each_found(answer: &ApiResponse<Vec<ItemFound>>) -> Ended<'_> {
-    let ends = answer.value.iter().map(|item| item.as_ref().map_or_else(Ended::Failed, done));
+/// The outcomes of the reads of a batch.
+pub(crate) fn batch_get_outcome(response: &ApiResponse<Vec<ItemFound>>) -> Ended<'_> {
+    let ends =
+        response.value.iter().map(|item| item.as_ref().map_or_else(Ended::Failed, plain_outcome));
     Ended::Items(ends.collect())
 }
 

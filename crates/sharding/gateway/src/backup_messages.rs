@@ -95,7 +95,7 @@ impl PageQuery {
     /// Returns the address of the range to read: the start of the requested span of the hash ring.
     pub(crate) fn locator(&self) -> Locator<'static> {
         let keyspace = KeyspaceId(self.message.keyspace_id);
-        Locator::Span { keyspace, position: self.message.start }
+        Locator::PositionByKeyspaceId { keyspace, position: self.message.start }
     }
 
     /// Whether the request selects no versions, and so asks only for the *timeline*: the

@@ -1,9 +1,8 @@
 //! The thread pools for reads that may block on the disk.
 //!
-//! Each kind of read has its own threads, so that no kind blocks the others. A *lookup* reads
-//! single records, and a *walk* iterates over keys. A *tenant* (an etcd keyspace with its own CA)
-//! gets at most half of the threads for walks. A read stops when its request completes, is canceled
-//! or times out.
+//! Each kind of read has its own threads, so that no kind blocks the others. A *tenant* (an etcd
+//! keyspace with its own CA) gets at most half of the threads for scans. A read stops when its
+//! request completes, is canceled or times out.
 //!
 //! Pools are sized by the number of *reactors*, the threads that run replicas and connections.
 
@@ -22,9 +21,9 @@ use crate::keyed_semaphore::KeyedSemaphore;
 /// Threads for lookups, per reactor: they wait for the disk most of the time, and a disk serves
 /// many reads at once.
 const LOOKUP_THREADS_PER_REACTOR: usize = 8;
-/// Threads for walks, per reactor. They mostly need CPU time, so this is one per core by default.
-const WALK_THREADS_PER_REACTOR: usize = 2;
-/// Minimum number of threads for lookups and for walks, so that a few long ones delay no others.
+/// Threads for scans, per reactor. They mostly need CPU time, so this is one per core by default.
+const SCAN_THREADS_PER_REACTOR: usize = 2;
+/// Minimum number of threads for lookups and for scans, so that a few long ones delay no others.
 const THREADS_MIN: usize = 4;
 /// Maximum number of threads for one kind of read.
 const THREADS_MAX: usize = 128;
@@ -37,13 +36,13 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// The kind of a read, which selects its thread pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Effort {
+pub(crate) enum ReadKind {
     /// Looks up single records.
     Lookup,
     /// Iterates over keys until its response is full.
-    Walk,
+    Scan,
     /// Reads everything a range holds.
-    Everything,
+    FullScan,
     /// Reads a page of a backup, with the CPU time that clients leave.
     Backup,
 }
@@ -52,12 +51,12 @@ pub(crate) enum Effort {
 #[derive(Debug)]
 pub struct DiskReader {
     lookups: Pool,
-    walks: Pool,
-    everything: Pool,
+    scans: Pool,
+    full_scans: Pool,
     backups: Pool,
-    /// Limits each tenant to `walks_per_tenant` concurrent walks.
+    /// Limits each tenant to `scans_per_tenant` concurrent scans.
     tenants: KeyedSemaphore<String>,
-    walks_per_tenant: usize,
+    scans_per_tenant: usize,
 }
 
 impl DiskReader {
@@ -70,11 +69,11 @@ impl DiskReader {
         let low = Priority::Background;
         Ok(Self {
             lookups: workers.pool("reads", threads(LOOKUP_THREADS_PER_REACTOR), READS_MAX)?,
-            walks: workers.pool("scans", threads(WALK_THREADS_PER_REACTOR), READS_MAX)?,
-            everything: workers.pool("counts", 1, READS_MAX)?,
+            scans: workers.pool("scans", threads(SCAN_THREADS_PER_REACTOR), READS_MAX)?,
+            full_scans: workers.pool("counts", 1, READS_MAX)?,
             backups: workers.pool_with_priority("backups", low, BACKUP_THREADS, READS_MAX)?,
             tenants: KeyedSemaphore::default(),
-            walks_per_tenant: threads(WALK_THREADS_PER_REACTOR) / 2,
+            scans_per_tenant: threads(SCAN_THREADS_PER_REACTOR) / 2,
         })
     }
 
@@ -83,29 +82,29 @@ impl DiskReader {
     pub(crate) fn sharing(pool: Pool) -> Self {
         Self {
             lookups: pool.clone(),
-            walks: pool.clone(),
-            everything: pool.clone(),
+            scans: pool.clone(),
+            full_scans: pool.clone(),
             backups: pool,
             tenants: KeyedSemaphore::default(),
-            walks_per_tenant: 1,
+            scans_per_tenant: 1,
         }
     }
 
     /// Returns the number of reads that wait for a thread.
     pub fn queued(&self) -> usize {
-        [&self.lookups, &self.walks, &self.everything, &self.backups].map(Pool::queued).iter().sum()
+        [&self.lookups, &self.scans, &self.full_scans, &self.backups].map(Pool::queued).iter().sum()
     }
 
-    /// Waits until `tenant` may start another walk. Keep the result until that has finished.
+    /// Waits until `tenant` may start another scan. Keep the result until that has finished.
     ///
     /// # Errors
     /// [`ApiError::Deadline`].
-    pub(crate) async fn walk_permit(
+    pub(crate) async fn scan_permit(
         &self,
         tenant: String,
         deadline: Deadline,
     ) -> Result<Option<OwnedSemaphorePermit>, ApiError> {
-        let permit = self.tenants.semaphore(tenant, self.walks_per_tenant).acquire_owned();
+        let permit = self.tenants.semaphore(tenant, self.scans_per_tenant).acquire_owned();
         let late = |_| ApiError::Deadline("earlier scans of the tenant took too long".into());
         // Attributes the time from here on to a stage in the log of slow requests.
         let _wait = stages::wait(Stage::Admission);
@@ -124,12 +123,12 @@ impl DiskReader {
         })
     }
 
-    fn of(&self, effort: Effort) -> &Pool {
-        match effort {
-            Effort::Lookup => &self.lookups,
-            Effort::Walk => &self.walks,
-            Effort::Everything => &self.everything,
-            Effort::Backup => &self.backups,
+    fn pool_for(&self, kind: ReadKind) -> &Pool {
+        match kind {
+            ReadKind::Lookup => &self.lookups,
+            ReadKind::Scan => &self.scans,
+            ReadKind::FullScan => &self.full_scans,
+            ReadKind::Backup => &self.backups,
         }
     }
 
@@ -143,7 +142,7 @@ impl DiskReader {
     /// and the errors of `job`.
     pub(crate) fn read_disk<T: Send + 'static>(
         &self,
-        effort: Effort,
+        kind: ReadKind,
         deadline: Deadline,
         reader: &kv::Reader,
         job: impl FnOnce(&kv::Reader) -> kv::Result<T> + Send + 'static,
@@ -155,7 +154,7 @@ impl DiskReader {
                 let wanted = wanted.clone();
                 job(&reader.while_wanted(move || wanted.is_wanted()))
             };
-            let answer = self.of(effort).answer(job).await.map_err(|error| match error {
+            let answer = self.pool_for(kind).answer(job).await.map_err(|error| match error {
                 PoolError::Full => ApiError::Overloaded {
                     what: format!("{READS_MAX} reads are waiting for the disk"),
                     retry_after: RETRY_AFTER,
@@ -194,12 +193,16 @@ mod tests {
     #[test]
     fn reads_of_all_kinds_run_at_once_and_more_of_them_with_more_reactors() {
         let pools = DiskReader::start(&Workers::Threads, 3).unwrap();
-        let kinds =
-            [(Effort::Lookup, 24), (Effort::Walk, 6), (Effort::Everything, 1), (Effort::Backup, 2)];
+        let kinds = [
+            (ReadKind::Lookup, 24),
+            (ReadKind::Scan, 6),
+            (ReadKind::FullScan, 1),
+            (ReadKind::Backup, 2),
+        ];
         let running = Arc::new(Barrier::new(1 + kinds.iter().map(|kind| kind.1).sum::<usize>()));
-        for (effort, count) in kinds {
+        for (kind, count) in kinds {
             for running in std::iter::repeat_n(running.clone(), count) {
-                pools.of(effort).execute(move || _ = running.wait()).unwrap();
+                pools.pool_for(kind).execute(move || _ = running.wait()).unwrap();
             }
         }
         running.wait();

@@ -11,7 +11,7 @@ use arc_swap::ArcSwap;
 use holdfast_model::{ClusterMap, RangeId, Revision};
 use tokio::sync::watch;
 
-use crate::map_feed::{Feed, Log};
+use crate::map_feed::{MapChangeLog, MapSubscription};
 use crate::routes::Routes;
 
 /// The newest map this node has seen: cheap to load, with a channel that signals changes.
@@ -24,7 +24,7 @@ pub struct MapCache {
     highest_range: AtomicU64,
     changes: watch::Sender<Arc<ClusterMap>>,
     /// The recent changes, for clients that stream the map.
-    log: watch::Sender<Log>,
+    log: watch::Sender<MapChangeLog>,
     /// The copy by which this node routes requests. It also has the splits that have happened, but
     /// that range 0 does not list yet.
     pub(crate) routes: Routes,
@@ -41,7 +41,7 @@ impl MapCache {
             revision,
             highest_range: AtomicU64::new(highest_range(&map)),
             routes: Routes::new(Arc::clone(&map)),
-            log: watch::Sender::new(Log::new(Arc::clone(&map))),
+            log: watch::Sender::new(MapChangeLog::new(Arc::clone(&map))),
             changes: watch::Sender::new(map),
         }
     }
@@ -75,8 +75,8 @@ impl MapCache {
 
     /// Returns the stream of map updates for one client. `with_differences` allows updates that
     /// contain only the changes.
-    pub(crate) fn feed(&self, with_differences: bool) -> Feed {
-        Feed::new(self.log.subscribe(), with_differences)
+    pub(crate) fn subscribe(&self, with_differences: bool) -> MapSubscription {
+        MapSubscription::new(self.log.subscribe(), with_differences)
     }
 
     /// Replaces the copy; an older revision of the same cluster is ignored.

@@ -35,7 +35,7 @@ pub struct MapUpdate {
 
 /// The newest map, and the latest changes that led to it.
 #[derive(Debug)]
-pub(crate) struct Log {
+pub(crate) struct MapChangeLog {
     map: Arc<ClusterMap>,
     /// Starts at 1, and increases with each map that differs in more than its revision.
     version: u64,
@@ -47,7 +47,7 @@ pub(crate) struct Log {
     changed: VecDeque<(u64, RangeId)>,
 }
 
-impl Log {
+impl MapChangeLog {
     pub(crate) fn new(map: Arc<ClusterMap>) -> Self {
         Self { map, version: 1, urgent: 1, base: 1, changed: VecDeque::new() }
     }
@@ -112,8 +112,8 @@ fn fits_in_difference(old: &ClusterMap, new: &ClusterMap) -> bool {
 
 /// The position of one client in the log.
 #[derive(Debug)]
-pub(crate) struct Feed {
-    log: watch::Receiver<Log>,
+pub(crate) struct MapSubscription {
+    log: watch::Receiver<MapChangeLog>,
     with_differences: bool,
     /// The version of the last update, or 0.
     sent: u64,
@@ -121,8 +121,8 @@ pub(crate) struct Feed {
     paused_until: Deadline,
 }
 
-impl Feed {
-    pub(crate) fn new(log: watch::Receiver<Log>, with_differences: bool) -> Self {
+impl MapSubscription {
+    pub(crate) fn new(log: watch::Receiver<MapChangeLog>, with_differences: bool) -> Self {
         Self { log, with_differences, sent: 0, paused_until: Deadline::after(Duration::ZERO) }
     }
 
@@ -187,7 +187,7 @@ mod tests {
     }
 
     /// Returns the leaders in the update that is due now.
-    fn due(feed: &mut Feed) -> Option<Vec<u64>> {
+    fn due(feed: &mut MapSubscription) -> Option<Vec<u64>> {
         let map = feed.next().now_or_never()??.map;
         map.ranges.values().map(|range| Some(range.leader?.0)).collect()
     }
@@ -196,7 +196,7 @@ mod tests {
     async fn a_burst_of_elections_makes_one_update_and_another_revision_alone_none() {
         for (with_differences, expected) in [(true, vec![3, 2]), (false, vec![3, 1, 2])] {
             let cache = MapCache::new(map(1, &[1, 1, 1]));
-            let mut feed = cache.feed(with_differences);
+            let mut feed = cache.subscribe(with_differences);
             assert_eq!(due(&mut feed), Some(vec![1, 1, 1]));
             for (revision, leaders) in (2..).zip([[2, 1, 1], [2, 1, 2], [3, 1, 2]]) {
                 cache.publish(map(revision, &leaders));
@@ -213,7 +213,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_complete_map_follows_a_removal_and_more_changes_than_are_logged() {
         let cache = MapCache::new(map(1, &[1, 2]));
-        let mut feed = cache.feed(true);
+        let mut feed = cache.subscribe(true);
         due(&mut feed);
         cache.publish(map(2, &[1, 2, 3]));
         assert_eq!(due(&mut feed), Some(vec![3]));

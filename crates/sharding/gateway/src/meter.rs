@@ -1,7 +1,6 @@
 //! Per-keyspace metrics: attributes requests to their keyspaces, and measures reads and writes.
 //!
-//! A *keyspace* is a named set of keys, and its *activity* is its counters on this node. A `Call`
-//! has a request's caller and deadline.
+//! A *keyspace* is a named set of keys, and its *activity* is its counters on this node.
 
 use std::borrow::Borrow;
 use std::pin::Pin;
@@ -49,7 +48,7 @@ enum Outcome {
     /// It failed because of its content, its caller or a limit.
     Refused,
     /// The cluster did not complete it in time.
-    Unserved,
+    Unavailable,
     Canceled,
 }
 
@@ -72,11 +71,11 @@ impl Meter {
         caller: impl FnOnce() -> I,
     ) -> Option<Attribution> {
         let Self { activities, authorizer, map, .. } = self;
-        // `sees`: the caller has some permission in the keyspace. `has_user`: it is one of an etcd
-        // keyspace's own users. `is_open`: every caller may do everything.
-        let has_access =
-            |who: &Identity| authorizer.sees(who, keyspace) || authorizer.has_user(who, keyspace);
-        let is_authorized = authorizer.is_open() || has_access(caller().borrow());
+        // `has_user`: the caller is one of an etcd keyspace's own users.
+        let has_access = |who: &Identity| {
+            authorizer.may_see_keyspace(who, keyspace) || authorizer.has_user(who, keyspace)
+        };
+        let is_authorized = authorizer.allows_everyone() || has_access(caller().borrow());
         let id = map.peek().keyspace(keyspace).ok()?.id;
         let activity = activities.get(id).or_else(|| activities.add(id, map))?;
         Some(Attribution { activity, is_authorized })
@@ -127,13 +126,13 @@ impl Meter {
 impl Measurement<'_> {
     /// Counts the request with its error, if it has one.
     pub(crate) fn finish(mut self, error: Option<&ApiError>) {
-        let is_unserved = |error: &ApiError| {
+        let is_unavailable = |error: &ApiError| {
             error.is_unknown()
                 || matches!(error.grpc_code(), Code::Unavailable | Code::DeadlineExceeded)
         };
         self.outcome = match error {
             None => Outcome::Succeeded,
-            Some(error) if is_unserved(error) => Outcome::Unserved,
+            Some(error) if is_unavailable(error) => Outcome::Unavailable,
             Some(_) => Outcome::Refused,
         };
     }
@@ -151,27 +150,27 @@ impl Drop for Measurement<'_> {
         }
         let counts = if self.is_write { &activity.writes } else { &activity.reads };
         counts.latency.count(self.clock.monotonic().saturating_sub(self.started));
-        if matches!(self.outcome, Outcome::Refused | Outcome::Unserved) {
+        if matches!(self.outcome, Outcome::Refused | Outcome::Unavailable) {
             counts.errors.fetch_add(1, Relaxed);
         }
-        if self.is_write && matches!(self.outcome, Outcome::Unserved | Outcome::Canceled) {
+        if self.is_write && matches!(self.outcome, Outcome::Unavailable | Outcome::Canceled) {
             activity.unfinished_writes.fetch_add(1, Relaxed);
         }
     }
 }
 
 /// A request that can be measured, as a future.
-pub(crate) trait Measured: Future + Sized {
+pub(crate) trait WithMetrics: Future + Sized {
     /// Finishes `measurement` with the result.
-    fn measured(self, measurement: Option<Measurement<'_>>) -> Measuring<'_, Self> {
+    fn with_metrics(self, measurement: Option<Measurement<'_>>) -> Measuring<'_, Self> {
         Measuring { request: self, measurement }
     }
 }
 
-impl<F: Future> Measured for F {}
+impl<F: Future> WithMetrics for F {}
 
 pin_project_lite::pin_project! {
-    /// The future of [`Measured::measured`]. An async block would store the request twice.
+    /// The future of [`WithMetrics::with_metrics`]. An async block would store the request twice.
     pub(crate) struct Measuring<'a, F> {
         #[pin]
         request: F,

@@ -1,5 +1,5 @@
 //! The types that the router and the replicas exchange: a read ([`Query`]), its requirements
-//! ([`ReadSpec`]) and its result, and the result of a command ([`Proposed`]).
+//! ([`ReadSpec`]) and its result, and the result of a command ([`CommandResult`]).
 //!
 //! Terms:
 //! * A *range* is one shard. Its *epoch* increases with each split.
@@ -25,7 +25,7 @@ pub(crate) use holdfast_wire::peer::v1::{
     ForwardVersions as VersionsQuery,
 };
 
-use crate::disk::Effort;
+use crate::disk::ReadKind;
 use crate::memory::ResponseBudget;
 use crate::types::{
     ApiError, Header, LeaseState, ListedLease, Password, Point, ReadLevel, RequiredRole, Staleness,
@@ -42,16 +42,16 @@ pub(crate) const LEASE_KEYS_TOGETHER: usize = 1_000;
 
 /// The result of a command that was executed.
 #[derive(Clone, Debug)]
-pub(crate) struct Proposed {
+pub(crate) struct CommandResult {
     pub header: Header,
     /// One per item.
     pub items: Vec<ItemResult>,
 }
 
-impl Proposed {
+impl CommandResult {
     /// Returns the error if every item belongs to another range. If only some do, because the range
     /// split during a batch, others may have been executed and must not be repeated.
-    pub fn elsewhere(&self) -> Option<&ApiError> {
+    pub fn misrouted_error(&self) -> Option<&ApiError> {
         let is_elsewhere = |item: &ItemResult| item.as_ref().is_err_and(ApiError::is_elsewhere);
         let error = self.items.first().and_then(|item| item.as_ref().err());
         error.filter(|_| self.items.iter().all(is_elsewhere))
@@ -92,7 +92,7 @@ pub(crate) struct ReadSpec {
     pub is_admitted: bool,
     /// Whether this is one of the reads of a request to several ranges. It waits only for the
     /// claims that exist when it begins.
-    pub is_one_of_many: bool,
+    pub is_multi_range: bool,
 }
 
 impl ReadSpec {
@@ -110,6 +110,16 @@ impl ReadSpec {
         }
         spec
     }
+}
+
+/// The state that a query reads.
+#[derive(Clone, Copy)]
+pub(crate) enum ReadAt {
+    Newest,
+    /// The newest state if it has no claims, or else this point, whose claims have been checked.
+    Unclaimed(kv::ReadPoint),
+    /// The point that the request specifies.
+    Requested(Point),
 }
 
 /// A read operation on a replica.
@@ -131,7 +141,7 @@ pub(crate) enum Query {
     Locks(LocksQuery),
     /// The versions of a key.
     Versions(VersionsQuery),
-    /// The size of a part of the live data, from a key on.
+    /// The size of one page of the live data, from a key on.
     Size(Bytes),
     /// A transaction of the etcd API that only reads.
     Etcd(kv::command::EtcdTxn),
@@ -149,17 +159,17 @@ pub(crate) enum Query {
 impl Query {
     /// The kind of disk read, such as a lookup or a scan, that is needed if the result is not in
     /// memory. It selects the thread pool.
-    pub fn effort(&self) -> Effort {
+    pub fn read_kind(&self) -> ReadKind {
         match self {
             Self::Scan(_)
             | Self::Unchanged(_)
             | Self::Leases(_)
             | Self::Locks(_)
             | Self::Versions(_)
-            | Self::Etcd(_) => Effort::Walk,
+            | Self::Etcd(_) => ReadKind::Scan,
             // Counts share one thread, and leave the others to the reads of clients.
-            Self::Size(_) => Effort::Everything,
-            _ => Effort::Lookup,
+            Self::Size(_) => ReadKind::FullScan,
+            _ => ReadKind::Lookup,
         }
     }
 
@@ -188,7 +198,7 @@ pub(crate) struct UnchangedQuery {
 
 /// The result of a query.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Reply {
+pub(crate) enum QueryResult {
     Get(Option<kv::Entry>),
     GetMany(Vec<Option<kv::Entry>>),
     Page(Page),
@@ -211,7 +221,7 @@ pub(crate) enum Reply {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Page {
     pub entries: Vec<kv::Entry>,
-    /// The key the next part begins with (reverse: ends before); `None` = nothing is left.
+    /// The key that the next page begins with (reverse: ends before); `None` = nothing is left.
     pub resume: Option<Bytes>,
     /// Whether the next entry was left out because it is long.
     pub next_is_long: bool,
@@ -224,7 +234,7 @@ pub(crate) struct ReadResponse {
     /// The current time of the range in milliseconds; 0 from a node of an earlier release.
     pub now_ms: u64,
     pub staleness: Option<Staleness>,
-    pub reply: Reply,
+    pub reply: QueryResult,
 }
 
 impl ReadResponse {
@@ -235,7 +245,7 @@ impl ReadResponse {
 }
 
 /// Converts a rejection by the state machine into an error. Other outcomes stay as they are.
-pub(crate) fn sorted(outcome: kv::Outcome) -> ItemResult {
+pub(crate) fn refusal_to_error(outcome: kv::Outcome) -> ItemResult {
     match outcome {
         kv::Outcome::Refused(refusal) => Err(refused(&refusal)),
         outcome => Ok(outcome),
@@ -305,7 +315,7 @@ pub(crate) fn lock_outcome(
 }
 
 /// Explains the error of a node of an earlier release, which does not know the query.
-pub(crate) fn of_later_release(what: &str, error: ApiError) -> ApiError {
+pub(crate) fn explain_unsupported_query(what: &str, error: ApiError) -> ApiError {
     match error.info().code() {
         ErrorCode::Malformed => {
             let text = format!("{what} (the range is on a node that runs an older version)");
@@ -323,18 +333,18 @@ mod tests {
     fn a_batch_of_which_an_item_was_carried_out_is_not_sent_again_as_a_whole() {
         let moved = || Err(ApiError::NotHere("the key is not in this range".into()));
         let done = || Ok(kv::Outcome::Applied(kv::Mutation::default()));
-        let proposed = |items| Proposed { header: Header::default(), items };
-        assert!(proposed(vec![moved(), moved()]).elsewhere().is_some());
-        assert!(proposed(vec![moved(), done()]).elsewhere().is_none());
-        assert!(proposed(vec![done(), moved()]).elsewhere().is_none());
-        assert!(proposed(vec![Err(ApiError::LeaseNotFound)]).elsewhere().is_none());
-        assert!(proposed(Vec::new()).elsewhere().is_none());
+        let proposed = |items| CommandResult { header: Header::default(), items };
+        assert!(proposed(vec![moved(), moved()]).misrouted_error().is_some());
+        assert!(proposed(vec![moved(), done()]).misrouted_error().is_none());
+        assert!(proposed(vec![done(), moved()]).misrouted_error().is_none());
+        assert!(proposed(vec![Err(ApiError::LeaseNotFound)]).misrouted_error().is_none());
+        assert!(proposed(Vec::new()).misrouted_error().is_none());
     }
 
     #[test]
     fn a_defect_tells_no_values() {
         let entry = kv::Entry { value: "secret".into(), ..kv::Entry::default() };
-        let error = ApiError::unexpected("lease", &Reply::Get(Some(entry))).to_string();
+        let error = ApiError::unexpected("lease", &QueryResult::Get(Some(entry))).to_string();
         assert!(error.ends_with("returned the unexpected result Get"), "{error}");
     }
 }

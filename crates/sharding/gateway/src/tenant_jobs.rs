@@ -26,16 +26,16 @@ pub(crate) struct TenantJobs {
 impl TenantJobs {
     /// Admits a job that reads all keys.
     pub(crate) fn scan(&self, tenant: Option<&str>) -> JobPermit {
-        admit(&self.scans, tenant, "hashes or key counts")
+        try_start(&self.scans, tenant, "hashes or key counts")
     }
 
     /// Admits a stream of the cluster map.
     pub(crate) fn map_stream(&self, tenant: Option<&str>) -> JobPermit {
-        admit(&self.map_streams, tenant, "streams of the cluster map")
+        try_start(&self.map_streams, tenant, "streams of the cluster map")
     }
 }
 
-fn admit<const N: usize>(
+fn try_start<const N: usize>(
     jobs: &KeyedSemaphore<String, N>,
     tenant: Option<&str>,
     kind: &str,

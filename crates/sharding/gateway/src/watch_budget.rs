@@ -84,7 +84,7 @@ impl WatchBudget {
     ///
     /// # Errors
     /// [`ApiError::Overloaded`] if the keyspace has reached its limit.
-    pub(crate) fn admit(&self, map: &ClusterMap, name: &str) -> Result<WatchSlot, ApiError> {
+    pub(crate) fn acquire_slot(&self, map: &ClusterMap, name: &str) -> Result<WatchSlot, ApiError> {
         let known = map.keyspace(name).map_err(|_| ApiError::UnknownKeyspace(name.into()))?;
         let mut open = self.open.lock();
         let count = open.entry(known.id).or_default();

@@ -2,22 +2,21 @@
 //!
 //! There are two sets of users: those of the cluster, and those that an etcd keyspace manages
 //! itself through etcd's API. Changes of the cluster or a node need an administrator of the cluster
-//! (`authorizer.administer`). A keyspace may also be changed by its own etcd administrator.
+//! (`require_cluster_admin`). A keyspace may also be changed by its own etcd administrator.
 //!
 //! The exception is a *tenant*: a customer who has an etcd keyspace, and whose clients authenticate
 //! with the customer's own CA. The keyspace records the tenant as its *owner*. For example, the
 //! user `root` of tenant `acme` may transfer the leadership of its keyspace, as in etcd, but may
 //! not raise its quota or drop it. Only the cluster's roles permit that.
 //!
-//! A *suspended* keyspace rejects all clients, for example while a restore imports into it.
-//! `require_backups` checks that the cluster is upgraded far enough for that. `own_keyspace`
-//! rejects invalid names and the system keyspace, whose range 0 stores the cluster's metadata and
-//! users.
+//! A *suspended* keyspace rejects all clients, for example while a restore imports into it. That
+//! needs a cluster that has been upgraded far enough, which `require_backups` checks. Range 0
+//! stores the cluster's metadata and users, and its keyspace cannot be changed.
 
 use holdfast_model::{RangeId, SYSTEM_KEYSPACE};
 
 use super::AdminService;
-use super::validation::{node_id, own_keyspace};
+use super::validation::{node_id, validate_user_keyspace};
 use crate::auth::{Access, Keys, Verb};
 use crate::types::{ApiError, Call, RequiredRole};
 
@@ -62,20 +61,19 @@ impl AdminService {
         valid: Result<(), ApiError>,
     ) -> Result<(), ApiError> {
         if !matches!(scope, Scope::NewCluster) {
-            // `admit` fails while this node is starting or draining.
             self.topology.local.admit()?;
         }
         self.exclude_tenants(call, scope)?;
         match scope {
             Scope::NewCluster | Scope::Cluster | Scope::Preferences(_) => {
-                self.authorizer.administer(call)?
+                self.authorizer.require_cluster_admin(call)?
             }
             Scope::Owner(keyspace) => {
-                self.authorizer.administer(call)?;
-                own_keyspace(keyspace)?;
+                self.authorizer.require_cluster_admin(call)?;
+                validate_user_keyspace(keyspace)?;
             }
             Scope::Node(id) => {
-                self.authorizer.administer(call)?;
+                self.authorizer.require_cluster_admin(call)?;
                 node_id(id)?;
             }
             Scope::LostNodes(_) => self.administer_recovery(call)?,
@@ -83,24 +81,24 @@ impl AdminService {
                 self.administer_range(call, RangeId(id)).await?
             }
             Scope::NewKeyspace { name: keyspace, is_suspended } => {
-                own_keyspace(keyspace)?;
+                validate_user_keyspace(keyspace)?;
                 let access = Access::In { keyspace, verb: Verb::Admin, keys: Keys::None };
-                self.authorizer.permit(&call.identity, access)?;
+                self.authorizer.authorize(&call.identity, access)?;
                 if is_suspended {
                     self.topology.require_backups("a suspended keyspace")?;
                 }
             }
             Scope::Replacement { name, with } => {
-                own_keyspace(name)?;
+                validate_user_keyspace(name)?;
                 self.administer_keyspace(call, name).await?;
-                own_keyspace(with)?;
+                validate_user_keyspace(with)?;
                 valid?;
                 self.administer_keyspace(call, with).await?;
                 return self.topology.require_backups("replacing a keyspace");
             }
             // The permission comes last here, since it may take a request to another node.
             Scope::Keyspace(keyspace) => {
-                own_keyspace(keyspace)?;
+                validate_user_keyspace(keyspace)?;
                 valid?;
                 return self.administer_keyspace(call, keyspace).await;
             }
@@ -131,7 +129,7 @@ impl AdminService {
     /// Allows only administrators of the cluster to run a recovery. If this node's copy of the
     /// users is stale, the error is made permanent: without range 0, a retry cannot succeed.
     fn administer_recovery(&self, call: &Call) -> Result<(), ApiError> {
-        self.authorizer.administer(call).map_err(|error| match error {
+        self.authorizer.require_cluster_admin(call).map_err(|error| match error {
             ApiError::NotReady(doubt) if self.authorizer.roles.is_stale(self.clock.monotonic()) => {
                 ApiError::FailedPrecondition(format!(
                     "{doubt}, and cannot while the system range (range 0) has no quorum; use an \
@@ -151,7 +149,7 @@ impl AdminService {
     /// importing them.
     async fn administer_keyspace(&self, call: &Call, keyspace: &str) -> Result<(), ApiError> {
         let access = Access::In { keyspace, verb: Verb::Admin, keys: Keys::None };
-        match self.authorizer.permit(&call.identity, access) {
+        match self.authorizer.authorize(&call.identity, access) {
             // If its keyspace has users, a tenant's client needs their role `root`.
             Ok(()) if call.identity.tenant().is_some() => {}
             Ok(()) if call.identity.is_system() || self.authorizer.roles.are_enabled() => {
@@ -163,12 +161,16 @@ impl AdminService {
             _ => {}
         }
         self.admission.check_access(call, keyspace).await?;
-        let is_permitted = || self.authorizer.permit(&call.identity, access).is_ok();
+        let is_permitted = || self.authorizer.authorize(&call.identity, access).is_ok();
         if self.topology.is_suspended(keyspace) && is_permitted() {
             return Ok(());
         }
         match self.topology.is_etcd(keyspace) {
-            true => self.admission.require_now(call, keyspace, RequiredRole::Administrator).await,
+            true => {
+                self.admission
+                    .require_role_at_leader(call, keyspace, RequiredRole::Administrator)
+                    .await
+            }
             false => Ok(()),
         }
     }
@@ -183,7 +185,7 @@ impl AdminService {
         match self.topology.keyspace_of_range(range).filter(|keyspace| keyspace != SYSTEM_KEYSPACE)
         {
             Some(keyspace) => self.administer_keyspace(call, &keyspace).await,
-            None => self.authorizer.administer(call),
+            None => self.authorizer.require_cluster_admin(call),
         }
     }
 }

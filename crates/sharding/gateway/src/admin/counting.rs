@@ -4,16 +4,14 @@
 //! page by page, linearizably and at the revision of its first page. It adds up the pages of four
 //! ranges at a time, and streams the totals to the caller as they grow.
 //!
-//! The methods `part` and `parts`, and `part_timeout`, refer to such pages (*parts*). The imported
-//! type [`Part`] is something else: a range with the interval of key hashes that it owns. A `Call`
-//! is the identity and the deadline of a request, and `Access::Observe` is the permission to view
-//! the cluster's status.
+//! A [`RangeSpan`] is a range with the interval of key hashes that it owns. `Access::Observe` is
+//! the permission to view the cluster's status.
 //!
 //! Invariants:
-//! * Callers get only totals. The keys at which parts begin never leave the nodes, so any user who
+//! * Callers get only totals. The keys at which pages begin never leave the nodes, so any user who
 //!   may know of a keyspace may count it.
 //! * A count is complete only if every range was read to its end.
-//! * A count runs in its own task. Its parts queue for the disk, so a caller that stops reading
+//! * A count runs in its own task. Its pages queue for the disk, so a caller that stops reading
 //!   would otherwise block the reads behind them.
 
 use std::future::ready;
@@ -37,10 +35,10 @@ use crate::admission::Admission;
 use crate::auth::{Access, Identity};
 use crate::limits::at_most;
 use crate::permissions::Authorizer;
-use crate::query::{Query, ReadSpec, Reply, of_later_release};
+use crate::query::{Query, QueryResult, ReadSpec, explain_unsupported_query};
 use crate::router::Router;
 use crate::tenant_jobs::TenantJobs;
-use crate::topology::{Locator, Part, Topology};
+use crate::topology::{Locator, RangeSpan, Topology};
 use crate::types::{ApiError, Call, Items, Point};
 
 /// Maximum number of counts that a node serves at the same time.
@@ -65,18 +63,18 @@ pub(crate) struct KeyCounter {
 }
 
 /// The reads of one count.
-struct Count {
+struct RunningCount {
     router: Arc<Router>,
     topology: Arc<Topology>,
     keyspace: String,
-    /// Time limit of each part.
-    part_timeout: Duration,
+    /// Time limit of each page.
+    page_timeout: Duration,
 }
 
 /// The key at which the count of a range continues, and the revision and time that it reads at.
 #[derive(Clone)]
 struct Cursor {
-    range: Part,
+    range: RangeSpan,
     start: Bytes,
     at: Option<Point>,
 }
@@ -89,9 +87,9 @@ impl KeyCounter {
         keyspace: String,
     ) -> Items<v1::CountKeysResponse> {
         let keyspace = if keyspace.is_empty() { DEFAULT_KEYSPACE.to_owned() } else { keyspace };
-        let part_timeout = call.deadline.remaining();
+        let page_timeout = call.deadline.remaining();
         let (router, topology) = (self.router.clone(), self.topology.clone());
-        let count = Arc::new(Count { router, topology, keyspace, part_timeout });
+        let count = Arc::new(RunningCount { router, topology, keyspace, page_timeout });
         let counter = self.clone();
         let who = call.identity.clone();
         let started = async move {
@@ -100,7 +98,7 @@ impl KeyCounter {
             counter.admission.check_access(&count.call(), &count.keyspace).await?;
             let ranges = counter.topology.ranges_of_prefix(&count.keyspace, &[])?;
             let tenant =
-                ranges.first().and_then(|part| counter.authorizer.tenant_of(part.range, &who));
+                ranges.first().and_then(|first| counter.authorizer.tenant_of(first.range, &who));
             let tenant_permit = counter.jobs.scan(tenant.as_deref())?;
             let permit = counter.permits.clone().try_acquire_owned();
             let permit = permit.map_err(|_| ApiError::Overloaded {
@@ -119,9 +117,10 @@ impl KeyCounter {
     /// Checks that the caller may know that the keyspace exists, which is all that a count
     /// requires.
     fn allow(&self, who: &Identity, keyspace: &str) -> Result<(), ApiError> {
-        self.authorizer.permit(who, Access::Observe)?;
+        self.authorizer.authorize(who, Access::Observe)?;
         // The client of a tenant is confined to its own keyspace, and *foreign* to all others.
-        let is_seen = self.authorizer.sees(who, keyspace) && !who.is_foreign_to(keyspace);
+        let is_seen =
+            self.authorizer.may_see_keyspace(who, keyspace) && !who.is_foreign_to(keyspace);
         if is_seen { Ok(()) } else { Err(ApiError::PermissionDenied) }
     }
 }
@@ -148,40 +147,40 @@ fn run_in_task(
     })
 }
 
-impl Count {
+impl RunningCount {
     /// Returns the context for one read. It has the cluster's own identity: the caller needs no
     /// permission for the keys, and a count must not use up the keyspace's rate limit.
     fn call(&self) -> Call {
-        let deadline = Deadline::after(self.part_timeout);
+        let deadline = Deadline::after(self.page_timeout);
         // `direct: false` allows forwarding to other nodes.
         Call { identity: Identity::system(), deadline, direct: false }
     }
 
-    fn totals(self: Arc<Self>, ranges: Vec<Part>) -> Items<v1::CountKeysResponse> {
+    fn totals(self: Arc<Self>, ranges: Vec<RangeSpan>) -> Items<v1::CountKeysResponse> {
         let mut ranges_left = ranges.len();
         let mut totals = v1::CountKeysResponse::default();
-        let parts = stream::iter(ranges).map(move |range| self.clone().parts(range).boxed());
-        let add = move |part: Result<(SizePage, bool), ApiError>| {
-            let (part, is_last) = part?;
-            totals.live_keys += part.live.keys;
-            totals.live_bytes += part.live.bytes;
-            if part.resume.is_none() {
-                totals.data_bytes += part.stored_bytes;
+        let pages = stream::iter(ranges).map(move |range| self.clone().pages(range).boxed());
+        let add = move |page: Result<(SizePage, bool), ApiError>| {
+            let (page, is_last) = page?;
+            totals.live_keys += page.live.keys;
+            totals.live_bytes += page.live.bytes;
+            if page.resume.is_none() {
+                totals.data_bytes += page.stored_bytes;
             }
             assert!(ranges_left > 0, "a count continues after it was reported as complete");
-            assert!(!is_last || part.resume.is_none(), "a range is counted only partly");
+            assert!(!is_last || page.resume.is_none(), "a range is counted only partly");
             ranges_left -= usize::from(is_last);
             totals.complete = ranges_left == 0;
             Ok(totals)
         };
-        parts.flatten_unordered(RANGES_AT_ONCE).map(add).boxed()
+        pages.flatten_unordered(RANGES_AT_ONCE).map(add).boxed()
     }
 
-    /// Streams the parts of `range`, each with whether it is the last one. If the range splits,
+    /// Streams the pages of `range`, each with whether it is the last one. If the range splits,
     /// both halves continue at its cursor.
-    fn parts(
+    fn pages(
         self: Arc<Self>,
-        range: Part,
+        range: RangeSpan,
     ) -> impl Stream<Item = Result<(SizePage, bool), ApiError>> {
         let first = Cursor { range, start: Bytes::new(), at: None };
         stream::try_unfold(vec![first], move |mut open| {
@@ -189,11 +188,11 @@ impl Count {
             async move {
                 while let Some(cursor) = open.pop() {
                     let range = cursor.range;
-                    match count.part(cursor.clone()).await {
-                        Ok((part, at)) => {
+                    match count.page(cursor.clone()).await {
+                        Ok((page, at)) => {
                             let next = |start| Cursor { range, start, at: Some(at) };
-                            open.extend(part.resume.clone().map(next));
-                            return Ok(Some(((part, open.is_empty()), open)));
+                            open.extend(page.resume.clone().map(next));
+                            return Ok(Some(((page, open.is_empty()), open)));
                         }
                         Err(error) => {
                             let halves = count.topology.divide(&count.keyspace, range, &error);
@@ -207,10 +206,10 @@ impl Count {
         })
     }
 
-    /// Reads one part, and returns it with the point at which it was read.
-    async fn part(&self, cursor: Cursor) -> Result<(SizePage, Point), ApiError> {
+    /// Reads one page, and returns it with the point at which it was read.
+    async fn page(&self, cursor: Cursor) -> Result<(SizePage, Point), ApiError> {
         let call = self.call();
-        let locator = Locator::Part { keyspace: &self.keyspace, part: cursor.range };
+        let locator = Locator::RangeSpan { keyspace: &self.keyspace, range_span: cursor.range };
         let query = Query::Size(cursor.start);
         let spec = ReadSpec { at: cursor.at, ..ReadSpec::default() };
         let mut served = self.router.read(&call, locator, &spec, &query).await;
@@ -218,10 +217,10 @@ impl Count {
             // A short history would let no count finish. Each key is still counted at most once.
             served = self.router.read(&call, locator, &ReadSpec::default(), &query).await;
         }
-        let served = served.map_err(|error| of_later_release("counting keys", error))?;
+        let served = served.map_err(|error| explain_unsupported_query("counting keys", error))?;
         let at = served.point();
         match served.reply {
-            Reply::Size(part) => Ok((part, at)),
+            QueryResult::Size(page) => Ok((page, at)),
             other => Err(ApiError::unexpected("size", &other)),
         }
     }

@@ -6,16 +6,15 @@
 //! *holder*, a backup schedule. A *schedule* describes recurring backups, and the process that
 //! takes them, its *runner*, *claims* it for a limited time.
 //!
-//! Each request passes up to three checks: the node accepts requests (`admit`), the caller has the
-//! permission (`permit`, or `administer` for administrators), and all nodes have been upgraded to a
-//! version with backups (`require_backups`). A `Call` has the caller's identity and the deadline.
+//! Each request passes up to three checks: the node accepts requests, the caller has the
+//! permission, and all nodes have been upgraded to a version with backups (`require_backups`).
 
 use holdfast_kv::command::MARK_KEEP_MS;
 use holdfast_model::millis;
 use holdfast_wire::v1;
 
 use super::AdminService;
-use super::validation::own_keyspace;
+use super::validation::validate_user_keyspace;
 use crate::auth::{Access, Identity, Keys, Verb};
 use crate::limits::at_most;
 use crate::types::{ApiError, Call};
@@ -71,13 +70,12 @@ impl AdminService {
         call: &Call,
         request: v1::ClaimScheduleRequest,
     ) -> Result<v1::ClaimScheduleResponse, ApiError> {
-        // `admit` fails while this node is starting or draining.
         self.topology.local.admit()?;
-        self.authorizer.permit(&call.identity, Access::ScheduleBackups)?;
+        self.authorizer.authorize(&call.identity, Access::ScheduleBackups)?;
         let now_ms = millis(self.clock.wall());
         validate_claim(&request, now_ms)?;
         self.topology.require_backups("a backup schedule")?;
-        self.cluster.claim_schedule(&self.as_owner(call), request).await
+        self.cluster.claim_schedule(&self.as_schedule_owner(call), request).await
     }
 
     /// Serves [`crate::api::Gateway::update_schedule`].
@@ -87,20 +85,20 @@ impl AdminService {
         request: v1::UpdateScheduleRequest,
     ) -> Result<v1::UpdateScheduleResponse, ApiError> {
         self.topology.local.admit()?;
-        self.authorizer.permit(&call.identity, Access::ScheduleBackups)?;
+        self.authorizer.authorize(&call.identity, Access::ScheduleBackups)?;
         schedule_name(&request.name)?;
         let v1::UpdateScheduleRequest { store, failure, damage, .. } = &request;
         for (what, text) in [("store", store), ("failure", failure), ("damage", damage)] {
-            line(what, REPORT_BYTES_MAX, text.as_deref().unwrap_or_default())?;
+            check_single_line(what, REPORT_BYTES_MAX, text.as_deref().unwrap_or_default())?;
         }
-        self.cluster.update_schedule(&self.as_owner(call), request).await
+        self.cluster.update_schedule(&self.as_schedule_owner(call), request).await
     }
 
     /// Returns `call` with the cluster's own identity if its user may back up all keyspaces, so
     /// that it can manage every schedule. Any other user is limited to its own schedules.
-    fn as_owner(&self, call: &Call) -> Call {
+    fn as_schedule_owner(&self, call: &Call) -> Call {
         let all = Access::In { keyspace: "*", verb: Verb::Backup, keys: Keys::None };
-        let identity = match self.authorizer.permit(&call.identity, all) {
+        let identity = match self.authorizer.authorize(&call.identity, all) {
             Ok(_) => Identity::system(),
             Err(_) => call.identity.clone(),
         };
@@ -113,7 +111,7 @@ impl AdminService {
         call: &Call,
     ) -> Result<v1::ListSchedulesResponse, ApiError> {
         self.topology.local.admit()?;
-        self.authorizer.permit(&call.identity, Access::Observe)?;
+        self.authorizer.authorize(&call.identity, Access::Observe)?;
         self.cluster.list_schedules(call, v1::ListSchedulesRequest {}).await
     }
 
@@ -124,7 +122,7 @@ impl AdminService {
         request: v1::ForgetScheduleRequest,
     ) -> Result<v1::ForgetScheduleResponse, ApiError> {
         self.topology.local.admit()?;
-        self.authorizer.administer(call)?;
+        self.authorizer.require_cluster_admin(call)?;
         schedule_name(&request.name)?;
         self.topology.require_backups("a backup schedule")?;
         self.cluster.forget_schedule(call, request).await
@@ -135,14 +133,15 @@ impl AdminService {
         self.topology.local.admit()?;
         let permit = |keyspace: &str| {
             let access = Access::In { keyspace, verb: Verb::Backup, keys: Keys::None };
-            self.authorizer.permit(&call.identity, access)
+            self.authorizer.authorize(&call.identity, access)
         };
         if keyspaces.is_empty() {
             return permit("*");
         }
         at_most("number of keyspaces", KEYSPACES_MAX, keyspaces.len())?;
-        // `own_keyspace` rejects an invalid name, and the reserved system keyspace.
-        keyspaces.iter().try_for_each(|name| own_keyspace(name).and_then(|()| permit(name)))
+        keyspaces
+            .iter()
+            .try_for_each(|name| validate_user_keyspace(name).and_then(|()| permit(name)))
     }
 }
 
@@ -154,10 +153,10 @@ fn validate_claim(request: &v1::ClaimScheduleRequest, now_ms: u64) -> Result<(),
         let text = format!("runner_id must be {RUNNER_ID_BYTES} bytes long, got {id_bytes}");
         return Err(ApiError::Invalid(text));
     }
-    line("runner description", TEXT_BYTES_MAX, &request.runner)?;
+    check_single_line("runner description", TEXT_BYTES_MAX, &request.runner)?;
     at_most_ms("hold_ms", HOLD_MS_MAX, request.hold_ms)?;
     let Some(success) = &request.success else { return Ok(()) };
-    line("backup name", TEXT_BYTES_MAX, &success.backup)?;
+    check_single_line("backup name", TEXT_BYTES_MAX, &success.backup)?;
     if !(1..=now_ms.saturating_add(CUT_AHEAD_MS_MAX)).contains(&success.cut_wall_ms) {
         return Err(ApiError::Invalid(format!(
             "cut_wall_ms must be the time of a past cut, got {}; the time is now {now_ms}",
@@ -180,7 +179,7 @@ fn schedule_name(name: &str) -> Result<(), ApiError> {
 }
 
 /// Checks a text that other users will see in their terminals.
-fn line(what: &str, bytes_max: usize, text: &str) -> Result<(), ApiError> {
+fn check_single_line(what: &str, bytes_max: usize, text: &str) -> Result<(), ApiError> {
     at_most(&format!("{what} in bytes"), bytes_max, text.len())?;
     if text.chars().any(char::is_control) {
         let text = format!("{what} must not contain control characters, got {text:?}");

@@ -2,7 +2,7 @@
 //!
 //! Each response is filtered to the keyspaces that the caller may know of. The *cluster map* lists
 //! all nodes, keyspaces and ranges (shards), and range 0 stores it. `Access::Observe` is the
-//! permission to inspect the cluster, and `sees` says whether a caller may know of a keyspace.
+//! permission to inspect the cluster.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use holdfast_wire::v1;
 
 use super::AdminService;
 use crate::auth::{Access, Identity};
-use crate::disk::Effort;
+use crate::disk::ReadKind;
 use crate::local::{Leadership, leader_lost};
 use crate::map_feed::MapUpdate;
 use crate::types::{ApiError, Call, Items, RequiredRole};
@@ -24,7 +24,7 @@ impl AdminService {
     pub(crate) fn map(&self, call: &Call) -> Result<Arc<ClusterMap>, ApiError> {
         let map = self.map_for(&call.identity, self.topology.map.load())?;
         if map.cluster.0 == 0 {
-            // Cluster ID 0 means not bootstrapped. `admit` fails with what the node is waiting for.
+            // Cluster ID 0 means not bootstrapped. This check reports what the node is waiting for.
             self.topology.local.admit()?;
             return Err(ApiError::NotReady("this node does not belong to a cluster yet".into()));
         }
@@ -41,12 +41,14 @@ impl AdminService {
 
     /// Returns `map` with only the keyspaces that a caller may know of. Such a map is *partial*.
     fn map_for(&self, who: &Identity, map: Arc<ClusterMap>) -> Result<Arc<ClusterMap>, ApiError> {
-        self.authorizer.permit(who, Access::Observe)?;
-        if !map.is_partial && map.keyspaces.keys().all(|name| self.authorizer.sees(who, name)) {
+        self.authorizer.authorize(who, Access::Observe)?;
+        if !map.is_partial
+            && map.keyspaces.keys().all(|name| self.authorizer.may_see_keyspace(who, name))
+        {
             return Ok(map);
         }
         let mut part = Arc::unwrap_or_clone(map);
-        part.retain_keyspaces(|keyspace| self.authorizer.sees(who, &keyspace.name));
+        part.retain_keyspaces(|keyspace| self.authorizer.may_see_keyspace(who, &keyspace.name));
         Ok(Arc::new(part))
     }
 
@@ -61,18 +63,19 @@ impl AdminService {
             Ok(job_permit) => job_permit,
             Err(error) => return stream::iter([Err(error)]).boxed(),
         };
-        // The feed yields the whole map and then its changes. It restarts when the roles change,
-        // since the caller may then see other keyspaces.
-        let sources = (self.topology.map.feed(with_differences), self.authorizer.roles.changes());
-        let updates = stream::unfold(sources, |(mut feed, mut roles)| async move {
+        // The subscription yields the whole map and then its changes. It restarts when the roles
+        // change, since the caller may then see other keyspaces.
+        let sources =
+            (self.topology.map.subscribe(with_differences), self.authorizer.roles.changes());
+        let updates = stream::unfold(sources, |(mut subscription, mut roles)| async move {
             let update = loop {
                 tokio::select! {
                     biased;
-                    Ok(()) = roles.changed() => feed.restart(),
-                    update = feed.next() => break update?,
+                    Ok(()) = roles.changed() => subscription.restart(),
+                    update = subscription.next() => break update?,
                 }
             };
-            Some((update, (feed, roles)))
+            Some((update, (subscription, roles)))
         });
         let service = self.clone();
         let who = call.identity.clone();
@@ -90,7 +93,7 @@ impl AdminService {
         let maps = without_repetitions(maps);
         // The stream fails once the local replica of range 0 has lost its leader. Otherwise a node
         // that is cut off would show an old map forever.
-        let Some(replica) = self.topology.voter(RangeId(0)) else {
+        let Some(replica) = self.topology.local_voter(RangeId(0)) else {
             return until_error(maps).boxed();
         };
         let mut leadership = Leadership::of(&replica);
@@ -101,7 +104,7 @@ impl AdminService {
 
     /// Returns the state of this node, its replicas and the peers that it reaches.
     pub(crate) fn status(&self, call: &Call) -> Result<v1::StatusResponse, ApiError> {
-        self.authorizer.permit(&call.identity, Access::Observe)?;
+        self.authorizer.authorize(&call.identity, Access::Observe)?;
         Ok(self.status_for(&call.identity, self.known_status()))
     }
 
@@ -114,18 +117,18 @@ impl AdminService {
         if node == NodeId(0) || node == self.topology.local.node() {
             return self.status(call);
         }
-        self.authorizer.permit(&call.identity, Access::Observe)?;
+        self.authorizer.authorize(&call.identity, Access::Observe)?;
         Ok(self.status_for(&call.identity, self.cluster.peer_status(call, node).await?))
     }
 
     /// Returns the part of a status that a caller may know of.
     fn status_for(&self, who: &Identity, mut status: v1::StatusResponse) -> v1::StatusResponse {
-        status.replicas.retain(|replica| self.authorizer.sees(who, &replica.keyspace));
+        status.replicas.retain(|replica| self.authorizer.may_see_keyspace(who, &replica.keyspace));
         // `waits` lists the ranges that cannot yet split, or gain or lose replicas.
         status.waits.retain(|wait| {
             self.topology
                 .keyspace_of_range(RangeId(wait.range_id))
-                .is_none_or(|name| self.authorizer.sees(who, &name))
+                .is_none_or(|name| self.authorizer.may_see_keyspace(who, &name))
         });
         if let Some(leadership) = &mut status.leadership {
             // *Pinned* ranges are those that the node leads because of a manual transfer.
@@ -133,7 +136,7 @@ impl AdminService {
             leadership.pinned_range_ids.retain(is_shown);
         }
         for port in &mut status.etcd_ports {
-            if !self.authorizer.sees(who, &port.keyspace) {
+            if !self.authorizer.may_see_keyspace(who, &port.keyspace) {
                 port.keyspace.clear();
             }
         }
@@ -153,12 +156,14 @@ impl AdminService {
     /// Serves [`crate::api::Gateway::moves`].
     pub(crate) fn moves(&self, call: &Call) -> Result<v1::MovesResponse, ApiError> {
         let who = &call.identity;
-        self.authorizer.permit(who, Access::Observe)?;
+        self.authorizer.authorize(who, Access::Observe)?;
         let mut moves = self.cluster.moves();
-        moves.moves.retain(|one| self.authorizer.sees(who, &one.keyspace));
-        moves.splits.retain(|one| self.authorizer.sees(who, &one.keyspace));
+        moves.moves.retain(|one| self.authorizer.may_see_keyspace(who, &one.keyspace));
+        moves.splits.retain(|one| self.authorizer.may_see_keyspace(who, &one.keyspace));
         moves.cancelled.retain(|one| {
-            one.planned.as_ref().is_some_and(|one| self.authorizer.sees(who, &one.keyspace))
+            one.planned
+                .as_ref()
+                .is_some_and(|one| self.authorizer.may_see_keyspace(who, &one.keyspace))
         });
         Ok(moves)
     }
@@ -229,7 +234,7 @@ impl AdminService {
             Ok((reader.point().index == before).then_some((before.0, hash)))
         };
         let reader = replica.reader();
-        let hash = self.disk.read_disk(Effort::Everything, call.deadline, reader, hash).await?;
+        let hash = self.disk.read_disk(ReadKind::FullScan, call.deadline, reader, hash).await?;
         let (applied_index, hash) = hash.ok_or(ApiError::StateChanged { range: range.0 })?;
         let replica_id = replica.options().replica.0;
         Ok(v1::StateHashResponse { replica_id, applied_index, hash })

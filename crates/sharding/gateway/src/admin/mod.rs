@@ -55,6 +55,6 @@ pub(crate) struct AdminService {
 impl AdminService {
     /// Authorizes a read of data that only administrators may see. Rejections are audited.
     fn allow_admin_read(&self, call: &Call, method: &'static str) -> Result<(), ApiError> {
-        self.auditor.record_refusal(call, method, self.authorizer.administer(call))
+        self.auditor.record_if_denied(call, method, self.authorizer.require_cluster_admin(call))
     }
 }

@@ -10,7 +10,7 @@ use holdfast_model::KeyspaceKind;
 use holdfast_wire::v1::{PutTenant, Tenant};
 
 use super::AdminService;
-use super::validation::own_keyspace;
+use super::validation::validate_user_keyspace;
 use crate::origin::name_of;
 use crate::roles::{check_tenant_size, settings_of};
 use crate::types::{ApiError, Call};
@@ -44,8 +44,7 @@ impl AdminService {
 
     /// Checks a tenant without its keyspace, which a restore may create later.
     pub(super) fn check_tenant(&self, tenant: &Tenant) -> Result<(), ApiError> {
-        // Rejects an invalid name, and the reserved system keyspace.
-        own_keyspace(&tenant.name)?;
+        validate_user_keyspace(&tenant.name)?;
         check_tenant_size(tenant)?;
         self.topology.require_version(TENANTS_VERSION, "a tenant")?;
         // The part of the tenant that TLS handshakes need, including its server names.

@@ -1,13 +1,11 @@
 //! Manages the users and roles of the cluster: login, changes, export and import.
 //!
-//! Range 0, the system range, stores them. The *rules of the cluster* are this node's copy of the
-//! users, the roles and the key that signs tokens. A `Call` has the caller's identity and deadline.
+//! Range 0, the system range, stores them. The `authorizer` checks callers against the *cluster's
+//! rules*: this node's copy of the users, the roles and the key that signs tokens.
 //!
-//! The `authorizer` checks callers against those rules: `permit` checks one access, and
-//! `administer` requires an administrator of the cluster. A caller's *proof* is the kind of its
-//! credential, such as a token or a certificate. The caller is *proven* while that credential is
-//! valid. A *tenant* is an etcd keyspace with its own CA. `NODE_USER` is the name under which nodes
-//! call each other.
+//! A caller's *proof* is the kind of its credential, such as a token or a certificate. The caller
+//! is *proven* while that credential is valid. A *tenant* is an etcd keyspace with its own CA.
+//! `NODE_USER` is the name under which nodes call each other.
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -37,10 +35,9 @@ impl AdminService {
         name: &str,
         password: Password,
     ) -> Result<LoginResponse, ApiError> {
-        // `admit` fails while this node is starting or draining.
         self.topology.local.admit()?;
         let token =
-            self.authorizer.token_of_cluster(call, name, &password).await?.ok_or_else(|| {
+            self.authorizer.log_in_to_cluster(call, name, &password).await?.ok_or_else(|| {
                 ApiError::Unauthenticated("the user name or password is incorrect".into())
             })?;
         let expires_in_ms = millis(LOGIN_TTL);
@@ -64,8 +61,8 @@ impl AdminService {
 
     /// Serves [`crate::api::Gateway::token_of_node`].
     pub(crate) fn token_of_node(&self, call: &Call) -> Result<Option<String>, ApiError> {
-        self.authorizer.administer(call)?;
-        let rules = self.authorizer.rules_of_cluster(&call.identity)?;
+        self.authorizer.require_cluster_admin(call)?;
+        let rules = self.authorizer.cluster_rules(&call.identity)?;
         let wall = self.clock.wall();
         let entropy = &*self.entropy;
         Ok(rules.and_then(|rules| rules.token_for(NODE_USER, wall, entropy)))
@@ -76,7 +73,7 @@ impl AdminService {
         let who = &call.identity;
         let rules = self.authorizer.roles.rules();
         // `Observe` is the permission to view the cluster's map and status.
-        let is_authenticated = self.authorizer.permit(who, Access::Observe).is_ok();
+        let is_authenticated = self.authorizer.authorize(who, Access::Observe).is_ok();
         let user = match who.client_of_tenant().map_or(who.name(), |client| client.user) {
             NODE_USER => "a node",
             name if is_authenticated => name,
@@ -87,7 +84,7 @@ impl AdminService {
             user: user.to_owned(),
             proof: if user.is_empty() { "" } else { who.proof().kind() }.to_owned(),
             roles: rules.as_deref().map(|rules| rules.roles_of(who.name())).unwrap_or_default(),
-            administers: self.authorizer.administer(call).is_ok(),
+            administers: self.authorizer.require_cluster_admin(call).is_ok(),
             permission: (!keyspace.is_empty()).then(|| self.permission(call, keyspace)),
             tenant: who.tenant().unwrap_or_default().to_owned(),
         }
@@ -97,7 +94,7 @@ impl AdminService {
     fn permission(&self, call: &Call, keyspace: &str) -> v1::Permission {
         let all = Keys::Interval { start: &Bytes::new(), end: &Bytes::new() };
         let may = |verb, keys| {
-            self.authorizer.permit(&call.identity, Access::In { keyspace, verb, keys }).is_ok()
+            self.authorizer.authorize(&call.identity, Access::In { keyspace, verb, keys }).is_ok()
         };
         v1::Permission {
             keyspace: keyspace.to_owned(),
@@ -119,7 +116,7 @@ impl AdminService {
             // The local rules may lag, so check the caller against the current users too. A refusal
             // goes to the audit log.
             let record = self.cluster.users(call).await?;
-            self.auditor.record_refusal(
+            self.auditor.record_if_denied(
                 call,
                 "list_users",
                 check_administrator(&record, &call.identity),
@@ -136,7 +133,7 @@ impl AdminService {
         request: v1::ChangeUsersRequest,
     ) -> Result<v1::ChangeUsersResponse, ApiError> {
         self.topology.local.admit()?;
-        self.authorizer.administer(call)?;
+        self.authorizer.require_cluster_admin(call)?;
         let change = request
             .change
             .ok_or_else(|| ApiError::Invalid("the request does not specify a change".into()))?;
@@ -160,18 +157,18 @@ impl AdminService {
             }
         };
         // The random keys and the time that the change needs.
-        let drawn = self.draw(call, password_hash);
-        let make = |record: &mut AuthRecord| {
+        let drawn = self.generate_inputs(call, password_hash);
+        let apply_to = |record: &mut AuthRecord| {
             check_administrator(record, &call.identity)?;
             apply(record, &change, &drawn)
         };
         if let Change::PutTenant(put) = &change {
             self.check_put(call, put).await?;
             if put.validate_only {
-                return make(&mut self.cluster.users(call).await?).map(|()| <_>::default());
+                return apply_to(&mut self.cluster.users(call).await?).map(|()| <_>::default());
             }
         }
-        self.cluster.change_users(call, &make).await?;
+        self.cluster.change_users(call, &apply_to).await?;
         let key = if matches!(change, Change::AddKey(_)) { drawn.key.text } else { String::new() };
         Ok(v1::ChangeUsersResponse { key })
     }
@@ -184,7 +181,7 @@ impl AdminService {
     ) -> Result<v1::ExportUsersResponse, ApiError> {
         self.topology.local.admit()?;
         let access = Access::In { keyspace: "*", verb: Verb::Backup, keys: Keys::None };
-        self.authorizer.permit(&call.identity, access)?;
+        self.authorizer.authorize(&call.identity, access)?;
         let record = match request.salvage {
             false => self.cluster.users(call).await?,
             true => self.cluster.known_users().ok_or_else(|| {
@@ -192,7 +189,7 @@ impl AdminService {
             })?,
         };
         // Authentication may have been enabled since the first check.
-        self.authorizer.permit(&call.identity, access)?;
+        self.authorizer.authorize(&call.identity, access)?;
         Ok(export(record, request.private_keys))
     }
 
@@ -203,7 +200,7 @@ impl AdminService {
         request: v1::ImportUsersRequest,
     ) -> Result<v1::ImportUsersResponse, ApiError> {
         self.topology.local.admit()?;
-        self.authorizer.administer(call)?;
+        self.authorizer.require_cluster_admin(call)?;
         self.topology.require_backups("importing users")?;
         let users = ExportedUsers::parse(&request.content)?;
         users.password_hashes().try_for_each(|hash| self.authorizer.check_password_hash(hash))?;
@@ -214,9 +211,9 @@ impl AdminService {
         if mode != v1::ImportMode::Unspecified || request.validate_only {
             self.topology.require_version(OWNERS_VERSION, "a mode of import")?;
         }
-        let drawn = self.draw(call, Bytes::new());
+        let drawn = self.generate_inputs(call, Bytes::new());
         let response = Mutex::new(v1::ImportUsersResponse::default());
-        let make = |record: &mut AuthRecord| {
+        let apply_to = |record: &mut AuthRecord| {
             check_administrator(record, &call.identity)?;
             let before = record.revision;
             let mut done = users.import(record, mode, &drawn)?;
@@ -225,13 +222,13 @@ impl AdminService {
             Ok(())
         };
         match request.validate_only {
-            true => make(&mut self.cluster.users(call).await?)?,
-            false => self.cluster.import_users(call, &make).await?,
+            true => apply_to(&mut self.cluster.users(call).await?)?,
+            false => self.cluster.import_users(call, &apply_to).await?,
         }
         Ok(std::mem::take(&mut *response.lock()))
     }
 
-    fn draw(&self, call: &Call, password_hash: Bytes) -> Drawn {
+    fn generate_inputs(&self, call: &Call, password_hash: Bytes) -> Drawn {
         Drawn {
             token_key: self.authorizer.draw_token_key(),
             password_hash,
@@ -246,7 +243,7 @@ impl AdminService {
 /// Returns the steps of a change, for its audit record. The prefix of a permission reveals keys,
 /// which the settings may hide.
 pub(crate) fn steps_of(change: Option<&Change>) -> Steps {
-    let (method, target) = described(change);
+    let (method, target) = describe_change(change);
     let permission = match change {
         Some(Change::Grant(of) | Change::Revoke(of)) => of.permission.as_ref(),
         _ => None,
@@ -261,7 +258,7 @@ pub(crate) fn steps_of(change: Option<&Change>) -> Steps {
 }
 
 /// Returns the name of a change, and what it changes besides keys: no secrets.
-fn described(change: Option<&Change>) -> (&'static str, String) {
+fn describe_change(change: Option<&Change>) -> (&'static str, String) {
     let of_user = |name: &str| format!("user {name}");
     let of_role = |name: &str| format!("role {name}");
     let of_both = |both: &v1::UserRole| format!("user {}, role {}", both.user, both.role);
@@ -275,8 +272,8 @@ fn described(change: Option<&Change>) -> (&'static str, String) {
         Some(Change::RevokeRole(both)) => ("revoke_role", of_both(both)),
         Some(Change::AddRole(name)) => ("add_role", of_role(name)),
         Some(Change::DeleteRole(name)) => ("delete_role", of_role(name)),
-        Some(Change::Grant(grant)) => ("grant_permission", of_permission(grant)),
-        Some(Change::Revoke(revoke)) => ("revoke_permission", of_permission(revoke)),
+        Some(Change::Grant(grant)) => ("grant_permission", describe_permission(grant)),
+        Some(Change::Revoke(revoke)) => ("revoke_permission", describe_permission(revoke)),
         Some(Change::AddKey(key)) => ("add_key", of_user(&key.user)),
         Some(Change::DeleteKey(given)) => ("delete_key", format!("key {}", id_in(given))),
         Some(Change::RenewTokenKey(_)) => ("renew_token_key", String::new()),
@@ -290,7 +287,7 @@ fn described(change: Option<&Change>) -> (&'static str, String) {
     }
 }
 
-fn of_permission(of: &v1::RolePermission) -> String {
+fn describe_permission(of: &v1::RolePermission) -> String {
     let permission = of.permission.clone().unwrap_or_default();
     let verbs = [
         (permission.read, " read"),
@@ -314,9 +311,9 @@ mod tests {
         let (name, password) = ("anna".to_owned(), "secret".to_owned());
         let added = v1::AddUser { name, password, ..v1::AddUser::default() };
         let expected = ("add_user", "user anna".to_owned());
-        assert_eq!(described(Some(&Change::AddUser(added))), expected);
+        assert_eq!(describe_change(Some(&Change::AddUser(added))), expected);
         let leaked = Change::DeleteKey("hfk_7f_secret".to_owned());
-        assert_eq!(described(Some(&leaked)), ("delete_key", "key 7f".to_owned()));
+        assert_eq!(describe_change(Some(&leaked)), ("delete_key", "key 7f".to_owned()));
         let (keyspace, prefix) = ("shop".to_owned(), "a/".into());
         let permission = v1::Permission {
             keyspace,

@@ -34,7 +34,7 @@ const ABOVE_MAX: u64 = 1 << 52;
 /// Checks a request to bootstrap a cluster.
 pub(crate) fn init(request: &v1::InitRequest) -> Result<(), ApiError> {
     at_most("number of initial nodes", BOOTSTRAP_NODES_MAX, request.peer_addresses.len())?;
-    splits_of(request.splits)?;
+    parse_may_split(request.splits)?;
     replication_factor(request.replication_factor)
 }
 
@@ -42,8 +42,8 @@ pub(crate) fn init(request: &v1::InitRequest) -> Result<(), ApiError> {
 pub(crate) fn create_keyspace(request: &v1::CreateKeyspaceRequest) -> Result<(), ApiError> {
     ranges(request.ranges)?;
     replication_factor(request.replication_factor)?;
-    request.history.map_or(Ok(()), history_of)?;
-    compaction_of(request.compaction)?;
+    request.history.map_or(Ok(()), check_history)?;
+    check_compaction(request.compaction)?;
     range_bytes(request.range_bytes)?;
     request_limits(request.limits)?;
     at_most(
@@ -51,19 +51,19 @@ pub(crate) fn create_keyspace(request: &v1::CreateKeyspaceRequest) -> Result<(),
         2 * holdfast_model::limits::NAME_BYTES_MAX,
         request.owner.len(),
     )?;
-    let may_split = splits_of(request.splits)?;
+    let may_split = parse_may_split(request.splits)?;
     // With `splits_optional`, a keyspace that cannot split ignores the setting.
     if may_split && !request.splits_optional && request.kind() == v1::KeyspaceKind::Etcd {
         let text = "an etcd keyspace always has exactly 1 range; set splits to never";
         return Err(ApiError::Invalid(text.into()));
     }
-    kind_of(request.kind, request.ranges)
+    check_kind(request.kind, request.ranges)
 }
 
 /// Checks a change of a keyspace's settings, which must name at least one.
 pub(crate) fn alter_keyspace(request: &v1::AlterKeyspaceRequest) -> Result<(), ApiError> {
     match request.history {
-        Some(history) => history_of(history)?,
+        Some(history) => check_history(history)?,
         None if request.quota_bytes.is_some()
             || request.replication_factor.is_some()
             || request.limits.is_some()
@@ -78,10 +78,10 @@ pub(crate) fn alter_keyspace(request: &v1::AlterKeyspaceRequest) -> Result<(), A
         }
     }
     request_limits(request.limits)?;
-    request.splits.map(splits_of).transpose()?;
+    request.splits.map(parse_may_split).transpose()?;
     request.range_bytes.map_or(Ok(()), range_bytes)?;
-    request.ranges.map_or(Ok(()), ranges_after_splits)?;
-    request.replication_factor.map_or(Ok(()), check_factor)
+    request.ranges.map_or(Ok(()), check_ranges_after_splits)?;
+    request.replication_factor.map_or(Ok(()), check_changed_replication_factor)
 }
 
 fn request_limits(given: Option<v1::KeyspaceLimits>) -> Result<(), ApiError> {
@@ -133,7 +133,7 @@ pub(crate) fn drop_keyspace(request: &v1::DropKeyspaceRequest) -> Result<(), Api
 
 /// Checks a request to plan the recovery from a permanent loss of nodes.
 pub(crate) fn plan_recovery(request: &v1::PlanRecoveryRequest) -> Result<(), ApiError> {
-    lost_nodes(&request.lost_node_ids)?;
+    check_lost_nodes(&request.lost_node_ids)?;
     request.backups.iter().try_for_each(backups)
 }
 
@@ -141,7 +141,7 @@ pub(crate) fn plan_recovery(request: &v1::PlanRecoveryRequest) -> Result<(), Api
 pub(crate) fn recover(request: &v1::RecoverRequest) -> Result<(), ApiError> {
     let missing = || ApiError::Invalid("plan must be set to the response of GetPlan".into());
     let plan = request.plan.as_ref().ok_or_else(missing)?;
-    lost_nodes(&plan.lost_node_ids)?;
+    check_lost_nodes(&plan.lost_node_ids)?;
     plan.backups.iter().try_for_each(backups)?;
     let given = request.without_survivor;
     let unknown = |_| ApiError::Invalid(format!("without_survivor has the unknown value {given}"));
@@ -158,7 +158,7 @@ fn backups(backups: &v1::RecoveryBackups) -> Result<(), ApiError> {
     at_most("number of ranges in backed-up keyspaces", BACKED_UP_RANGES_MAX, total)?;
     for saved in &backups.keyspaces {
         let keyspace = saved.keyspace.clone().unwrap_or_default();
-        own_keyspace(&keyspace.name)?;
+        validate_user_keyspace(&keyspace.name)?;
         if !(1..=ABOVE_MAX).contains(&keyspace.id) || keyspace.ranges == 0 || keyspace.suspended {
             return Err(ApiError::Invalid(format!(
                 "backed-up keyspace {:?} must have an ID from 1 to {ABOVE_MAX} and at least one \
@@ -167,16 +167,16 @@ fn backups(backups: &v1::RecoveryBackups) -> Result<(), ApiError> {
             )));
         }
         ranges(keyspace.ranges)?;
-        history_of(keyspace.history.unwrap_or_default())?;
+        check_history(keyspace.history.unwrap_or_default())?;
         request_limits(keyspace.limits)?;
-        kind_of(keyspace.kind, keyspace.ranges)?;
+        check_kind(keyspace.kind, keyspace.ranges)?;
         let replicas = keyspace.replication_factor.max(keyspace.replication_factor_requested);
         at_most("replication factor", REPLICATION_FACTOR_MAX as usize, replicas as usize)?;
     }
     Ok(())
 }
 
-fn lost_nodes(ids: &[u64]) -> Result<(), ApiError> {
+fn check_lost_nodes(ids: &[u64]) -> Result<(), ApiError> {
     at_most("number of lost nodes", LOST_NODES_MAX, ids.len())?;
     ids.iter().copied().try_for_each(node_id)
 }
@@ -200,7 +200,8 @@ pub(crate) fn move_replica(request: &v1::MoveReplicaRequest) -> Result<(), ApiEr
     node_id(request.from_node_id)
 }
 
-pub(super) fn own_keyspace(name: &str) -> Result<(), ApiError> {
+/// Rejects an invalid name, and the reserved system keyspace.
+pub(super) fn validate_user_keyspace(name: &str) -> Result<(), ApiError> {
     if name == SYSTEM_KEYSPACE {
         return Err(ApiError::FailedPrecondition(format!("keyspace {name:?} is reserved")));
     }
@@ -219,7 +220,7 @@ fn ranges(ranges: u32) -> Result<(), ApiError> {
     Ok(())
 }
 
-fn ranges_after_splits(ranges: u32) -> Result<(), ApiError> {
+fn check_ranges_after_splits(ranges: u32) -> Result<(), ApiError> {
     if ranges == 0 {
         return Err(ApiError::Invalid("number of ranges must be at least 1, got 0".into()));
     }
@@ -238,7 +239,7 @@ fn range_bytes(bytes: u64) -> Result<(), ApiError> {
 }
 
 /// Returns whether a setting lets ranges split, and refuses an unknown one.
-fn splits_of(splits: i32) -> Result<bool, ApiError> {
+fn parse_may_split(splits: i32) -> Result<bool, ApiError> {
     match v1::Splits::try_from(splits) {
         Ok(splits) => Ok(matches!(splits, v1::Splits::Manual | v1::Splits::Auto)),
         Err(_) => Err(ApiError::Invalid("splits must be never, manual or auto".into())),
@@ -250,7 +251,7 @@ fn replication_factor(factor: u32) -> Result<(), ApiError> {
 }
 
 /// Rejects a change to 0 replicas. When a keyspace is created, 0 means the cluster's default.
-fn check_factor(factor: u32) -> Result<(), ApiError> {
+fn check_changed_replication_factor(factor: u32) -> Result<(), ApiError> {
     match factor {
         0 => Err(ApiError::Invalid("replication factor must be at least 1, got 0".into())),
         _ => replication_factor(factor),
@@ -266,7 +267,7 @@ pub(super) fn node_id(id: u64) -> Result<(), ApiError> {
 }
 
 /// Refuses an unknown compaction style.
-fn compaction_of(compaction: i32) -> Result<(), ApiError> {
+fn check_compaction(compaction: i32) -> Result<(), ApiError> {
     match v1::Compaction::try_from(compaction) {
         Ok(_) => Ok(()),
         Err(_) => Err(ApiError::Invalid("compaction must be leveled or tiered".into())),
@@ -274,7 +275,7 @@ fn compaction_of(compaction: i32) -> Result<(), ApiError> {
 }
 
 /// Refuses an unknown kind, and more ranges than the kind allows.
-fn kind_of(kind: i32, ranges: u32) -> Result<(), ApiError> {
+fn check_kind(kind: i32, ranges: u32) -> Result<(), ApiError> {
     match v1::KeyspaceKind::try_from(kind) {
         Ok(v1::KeyspaceKind::Etcd) if ranges > 1 => Err(ApiError::Invalid(format!(
             "an etcd keyspace must have exactly 1 range, got {ranges}"
@@ -284,7 +285,7 @@ fn kind_of(kind: i32, ranges: u32) -> Result<(), ApiError> {
     }
 }
 
-fn history_of(history: v1::History) -> Result<(), ApiError> {
+fn check_history(history: v1::History) -> Result<(), ApiError> {
     let history = holdfast_model::History::try_from(history);
     let history = history.map_err(|error| ApiError::Invalid(error.to_string()))?;
     match history {
@@ -310,14 +311,16 @@ mod tests {
         for name in ["", ".hidden", "Users", "a b", "ä", "a/b", &"a".repeat(256)] {
             assert!(keyspace_name(name).is_err(), "{name}");
         }
-        assert!(own_keyspace("sys").is_err());
+        assert!(validate_user_keyspace("sys").is_err());
     }
 
     #[test]
     fn a_keyspace_of_etcds_kind_has_one_range() {
         let etcd = v1::KeyspaceKind::Etcd.into();
-        assert!(kind_of(etcd, 0).is_ok() && kind_of(etcd, 1).is_ok() && kind_of(0, 8).is_ok());
-        assert!(kind_of(etcd, 2).is_err() && kind_of(99, 0).is_err());
+        assert!(
+            check_kind(etcd, 0).is_ok() && check_kind(etcd, 1).is_ok() && check_kind(0, 8).is_ok()
+        );
+        assert!(check_kind(etcd, 2).is_err() && check_kind(99, 0).is_err());
     }
 
     #[test]

@@ -23,7 +23,7 @@ impl BackupService {
         self.admission.check_access(call, keyspace).await?;
         let range = self.topology.resolve(self.topology.etcd_range(keyspace)?)?.range;
         // Checks the role at the leader if possible, since this node's users may be stale.
-        self.admission.require_now(call, keyspace, RequiredRole::Administrator).await?;
+        self.admission.require_role_at_leader(call, keyspace, RequiredRole::Administrator).await?;
         // The permission was checked by name. Fail if another keyspace has taken that name
         // meanwhile, since `range` would then not be the one that was checked.
         let known = self.topology.map.peek().keyspace_of_range(range).cloned();
@@ -36,10 +36,12 @@ impl BackupService {
         // The caller is authorized by now, so read with the node's own identity.
         let system = Call { identity: Identity::system(), ..call.clone() };
         // Reads from this node's replica if it has one, and otherwise from another node.
-        let page = if self.topology.hosted(range).is_ok() {
+        let page = if self.topology.require_local_voter(range).is_ok() {
             // Epoch 0 accepts the replica however often its range has split.
             let any = holdfast_model::RangeEpoch(0);
-            self.router.page_here(range, any, &system.identity, &query, call.deadline).await?
+            self.router
+                .read_page_locally(range, any, &system.identity, &query, call.deadline)
+                .await?
         } else {
             // Forwarding requires that all nodes have reached the cluster version with backups.
             self.topology.require_backups("a snapshot from a node without a replica")?;

@@ -40,7 +40,6 @@ impl BackupService {
         range: RangeId,
         fill: Fill,
     ) -> Result<v1::FillResponse, ApiError> {
-        // `admit` fails while this node is starting or draining.
         self.topology.local.admit()?;
         self.allow_fill(call, range).await?;
         self.topology.require_backups("suspending or filling a range")?;
@@ -155,19 +154,22 @@ impl BackupService {
 
     /// Checks that `range` exists, and that the rules of the cluster let the caller administer it.
     async fn allow_fill(&self, call: &Call, range: RangeId) -> Result<(), ApiError> {
-        self.authorizer.permit(&call.identity, Access::Observe)?;
+        self.authorizer.authorize(&call.identity, Access::Observe)?;
         if range == RangeId(0) {
             return Err(system_range());
         }
         if self.topology.keyspace_of_range(range).is_none() {
-            self.cluster.catch_up(call).await.map_err(|error| undetermined(range, &error))?;
+            self.cluster
+                .catch_up(call)
+                .await
+                .map_err(|error| range_lookup_failed(range, &error))?;
         }
         let Some(keyspace) = self.topology.keyspace_of_range(range) else {
-            self.authorizer.administer(call)?;
+            self.authorizer.require_cluster_admin(call)?;
             return Err(unknown_range(range));
         };
         let access = Access::In { keyspace: &keyspace, verb: Verb::Admin, keys: Keys::None };
-        self.authorizer.permit(&call.identity, access)
+        self.authorizer.authorize(&call.identity, access)
     }
 
     /// Serves [`crate::api::Kv::command_range`].
@@ -182,7 +184,10 @@ impl BackupService {
         }
         let locator = Locator::Id(range);
         if self.topology.resolve(locator).is_err() {
-            self.cluster.catch_up(call).await.map_err(|error| undetermined(range, &error))?;
+            self.cluster
+                .catch_up(call)
+                .await
+                .map_err(|error| range_lookup_failed(range, &error))?;
         }
         let (header, value) = self.router.execute_operation(call, locator, None, operation).await?;
         Ok(ApiResponse { header, value })
@@ -220,7 +225,7 @@ fn floor(kind: KeyspaceKind, wall: Option<Duration>, above: u64) -> Result<u64, 
     }
 }
 
-fn undetermined(range: RangeId, error: &ApiError) -> ApiError {
+fn range_lookup_failed(range: RangeId, error: &ApiError) -> ApiError {
     ApiError::NotReady(format!("cannot determine whether range {} exists: {error}", range.0))
 }
 

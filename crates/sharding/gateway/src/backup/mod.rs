@@ -54,7 +54,6 @@ impl BackupService {
         call: &Call,
         request: v1::BackupReadRequest,
     ) -> Result<BackupPage, ApiError> {
-        // `admit` fails while this node is starting or draining.
         self.topology.local.admit()?;
         let keyspace = self.keyspace(call, KeyspaceId(request.keyspace_id)).await?;
         if keyspace == SYSTEM_KEYSPACE {
@@ -84,7 +83,7 @@ impl BackupService {
         if let Some(name) = self.topology.keyspace_with_id(id) {
             return Ok(name);
         }
-        self.authorizer.permit(&call.identity, Access::Observe)?;
+        self.authorizer.authorize(&call.identity, Access::Observe)?;
         self.cluster.catch_up(call).await.map_err(|error| {
             let id = id.0;
             ApiError::NotReady(format!("cannot determine whether keyspace {id} exists: {error}"))
@@ -94,7 +93,7 @@ impl BackupService {
         }
         // Only those who may know of every keyspace learn that there is none.
         let any = Access::In { keyspace: "*", verb: Verb::Any, keys: Keys::None };
-        self.authorizer.permit(&call.identity, any)?;
+        self.authorizer.authorize(&call.identity, any)?;
         Err(no_keyspace(id))
     }
 }

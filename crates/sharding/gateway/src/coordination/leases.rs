@@ -3,7 +3,7 @@
 //! A lease must be in the same *range* (shard) as its keys, but later requests have only its ID. So
 //! the ID contains the lease's *position*, the hash that selects a range. For example, a grant for
 //! the key `{job7}/owner` gets an ID whose upper 32 bits are those of the hash of `job7`. Its lower
-//! 32 bits are *drawn* (chosen pseudo-randomly), unless the client supplies the ID.
+//! 32 bits are pseudo-random, unless the client supplies the ID.
 //!
 //! Rules:
 //! * A grant may omit the key only if its keyspace has a single range, and does not allow splits.
@@ -11,8 +11,7 @@
 //!   stores the result. A retry then gets that result instead of a second lease.
 //!
 //! A range's *span* is the interval of positions that it owns. Its *epoch* starts at 1 and
-//! increases with each split. A `Call` has the caller and the deadline of a request, and a
-//! `Locator` tells the router how to find the range.
+//! increases with each split. A `Locator` tells the router how to find the range.
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -24,14 +23,14 @@ use super::CoordinationService;
 use crate::auth::{Keys, Verb};
 use crate::limits;
 use crate::memory::ResponseReservation;
-use crate::query::{LeasesQuery, Query, ReadSpec, Reply, query_limit};
+use crate::query::{LeasesQuery, Query, QueryResult, ReadSpec, query_limit};
 use crate::topology::{Locator, keyspace_of};
 use crate::types::{
     ApiError, ApiResponse, Call, LeaseGrant, LeaseRemaining, LeaseState, ListedLease, SessionTag,
 };
 
-/// Maximum number of attempts to draw a lease id that does not exist yet.
-const LEASE_DRAWS_MAX: usize = 8;
+/// Maximum number of attempts to generate a lease id that does not exist yet.
+const LEASE_ID_ATTEMPTS_MAX: usize = 8;
 /// The first cluster version in which a lease records the user who granted it.
 const OWNERS_VERSION: u32 = 5;
 
@@ -49,16 +48,18 @@ impl CoordinationService {
             Ok(at) => at,
             // The request may be the retry of a grant that was valid earlier. Boxed, because this
             // is rare.
-            Err(error) => return Box::pin(self.earlier_grant(call, &request)).await?.ok_or(error),
+            Err(error) => {
+                return Box::pin(self.stored_grant_result(call, &request)).await?.ok_or(error);
+            }
         };
         // The owner is recorded once all nodes support that, but not for the client of a tenant (an
         // etcd keyspace with its own CA).
         let has_owner = self.topology.local.common_version() >= OWNERS_VERSION
             && call.identity.tenant().is_none();
         let owner = if has_owner { call.identity.name() } else { "" };
-        for draw in 0..LEASE_DRAWS_MAX {
+        for attempt in 0..LEASE_ID_ATTEMPTS_MAX {
             let id = match request.id.0 {
-                0 => self.draw_lease(at, request.session, draw),
+                0 => self.generate_lease_id(at, request.session, attempt),
                 _ => request.id,
             };
             let owner = Bytes::copy_from_slice(owner.as_bytes());
@@ -81,7 +82,7 @@ impl CoordinationService {
     /// Returns the stored result if `request` has no key and is a retry. The first attempt may have
     /// succeeded while the keyspace had one range that could not split. If splits were allowed
     /// since, the retry must still get that lease, and not an error about the missing key.
-    async fn earlier_grant(
+    async fn stored_grant_result(
         &self,
         call: &Call,
         request: &LeaseGrant,
@@ -99,29 +100,28 @@ impl CoordinationService {
             return Ok(None);
         };
         let id = match request.id.0 {
-            0 => self.draw_lease(self.position_without_key(request), Some(session), 0),
+            0 => self.generate_lease_id(self.position_without_key(request), Some(session), 0),
             _ => request.id,
         };
         let locator = Locator::Position { keyspace, position: at };
         let grant = GrantCommand::new(id.0, request.ttl_ms).into();
-        // `recall` looks up the session's stored result, and executes nothing.
-        match self.router.recall(call, locator, session, grant).await? {
+        match self.router.stored_result(call, locator, session, grant).await? {
             Some((header, kv::Outcome::Lease(value))) => Ok(Some(ApiResponse { header, value })),
             Some((_, other)) => Err(ApiError::unexpected("lease", &other)),
             None => Ok(None),
         }
     }
 
-    /// Draws a lease id at position `at`. Inside a session it is derived from the operation's
+    /// Generates a lease id at position `at`. Inside a session it is derived from the operation's
     /// number, so that a retry asks for the same lease.
-    fn draw_lease(&self, at: u64, session: Option<SessionTag>, draw: usize) -> LeaseId {
+    fn generate_lease_id(&self, at: u64, session: Option<SessionTag>, attempt: usize) -> LeaseId {
         let number = match session {
             Some(tag) => {
                 let mut bytes = [0; 24];
                 let (client, seq) = bytes.split_at_mut(16);
                 client.copy_from_slice(&tag.client.to_bytes());
                 seq.copy_from_slice(&tag.seq.to_le_bytes());
-                xxh3_64(&bytes).wrapping_add(draw as u64)
+                xxh3_64(&bytes).wrapping_add(attempt as u64)
             }
             None => self.entropy.u64(),
         };
@@ -179,7 +179,7 @@ impl CoordinationService {
         self.authorizer.allow(call, Verb::Write, keyspace, Keys::None)?;
         let positions = || ids.iter().map(|id| id.position());
         let (low, high) = (positions().min().unwrap_or(0), positions().max().unwrap_or(0));
-        let locator = Locator::Together { keyspace, low, high, is_planned: false };
+        let locator = Locator::PositionInterval { keyspace, low, high, checks_epoch: false };
         let renew = Renew { leases: ids.iter().map(|id| id.0).collect() };
         match self.router.execute_operation(call, locator, None, renew).await? {
             (header, kv::Outcome::Renewed(renewals)) if renewals.len() == ids.len() => {
@@ -237,7 +237,7 @@ impl CoordinationService {
         loop {
             let served = self.router.read(call, locator, &spec, &query).await?;
             let mut value = match served.reply {
-                Reply::Lease(value) => value,
+                QueryResult::Lease(value) => value,
                 other => return Err(ApiError::unexpected("lease", &other)),
             };
             let bytes = value.iter().flat_map(|lease| &lease.keys).map(Bytes::len).sum();
@@ -271,7 +271,7 @@ impl CoordinationService {
         let query = Query::Leases(LeasesQuery { after: after.0, limit: query_limit(limit) });
         let served = self.router.read(call, locator, &ReadSpec::default(), &query).await?;
         match served.reply {
-            Reply::Leases(value) => Ok(ApiResponse { header: served.header, value }),
+            QueryResult::Leases(value) => Ok(ApiResponse { header: served.header, value }),
             other => Err(ApiError::unexpected("lease listing", &other)),
         }
     }

@@ -4,11 +4,8 @@
 //! may have more than it returned, the merged page ends with its last one, so that nothing is
 //! skipped. The rest is left for the next request.
 //!
-//! A *range* is one shard. `read_in` reads it linearizably, and returns two responses if it has
-//! split meanwhile. `of_later_release` explains the error of an older node that does not know the
-//! query. `plain_header` is the header of a response that comes from no single range. A *part* is
-//! the result of one range, and its TTLs count from that range's replicated clock,
-//! `header.clock_ms`.
+//! A *range* is a shard. It is read linearizably, and yields two responses if it has split
+//! meanwhile. The TTLs in a response count from that range's replicated clock, `header.clock_ms`.
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -21,7 +18,8 @@ use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
 use crate::lock_owners::shown;
 use crate::query::{
-    LeasesQuery, LocksQuery, Query, ReadResponse, Reply, of_later_release, query_limit,
+    LeasesQuery, LocksQuery, Query, QueryResult, ReadResponse, explain_unsupported_query,
+    query_limit,
 };
 use crate::router::fan_out;
 use crate::types::{
@@ -29,7 +27,7 @@ use crate::types::{
 };
 
 /// Minimum number of locks that are requested from each range.
-const PART_LOCKS_MIN: usize = 16;
+const RANGE_LOCKS_MIN: usize = 16;
 /// Number of ranges whose leases are read concurrently.
 const RANGES_AT_ONCE: usize = 16;
 
@@ -54,18 +52,21 @@ impl CoordinationService {
         )?;
         let ranges = self.topology.ranges_of_prefix(&keyspace, &prefix)?;
         // Each range is asked for twice its even share of the limit.
-        let part = (2 * limit / ranges.len().max(1)).clamp(PART_LOCKS_MIN, LOCKS_LISTED_MAX);
+        let range_limit =
+            (2 * limit / ranges.len().max(1)).clamp(RANGE_LOCKS_MIN, LOCKS_LISTED_MAX);
 
-        let query = Query::Locks(LocksQuery { prefix, after, limit: query_limit(part) });
+        let query = Query::Locks(LocksQuery { prefix, after, limit: query_limit(range_limit) });
         let reads = ranges.iter().map(|range| self.router.read_in(call, &keyspace, *range, &query));
         let reads: Vec<_> = reads.collect();
-        let mut parts = Vec::with_capacity(ranges.len());
+        let mut per_range = Vec::with_capacity(ranges.len());
         for served in fan_out(reads).await {
-            for served in served.map_err(|error| of_later_release("listing locks", error))? {
-                parts.push(locks_of(served)?);
+            for served in
+                served.map_err(|error| explain_unsupported_query("listing locks", error))?
+            {
+                per_range.push(locks_of(served)?);
             }
         }
-        let mut value = merged(parts, part, limit);
+        let mut value = merged(per_range, range_limit, limit);
         // Hides the owners of other users' locks, which are secrets.
         for lock in &mut value.locks {
             lock.state = shown(&lock.name, std::mem::take(&mut lock.state), call.identity.name());
@@ -95,16 +96,16 @@ impl CoordinationService {
                 ranges.iter().map(|range| self.router.read_in(call, keyspace, *range, &query));
             let served: Result<Vec<_>, _> = join_all(reads).await.into_iter().collect();
             for ReadResponse { header, reply, .. } in served?.into_iter().flatten() {
-                let Reply::Leases(part) = reply else {
+                let QueryResult::Leases(listed) = reply else {
                     return Err(ApiError::unexpected("leases", &reply));
                 };
-                more |= part.len() >= limit;
+                more |= listed.len() >= limit;
                 let left = |lease: ListedLease| LeaseRemaining {
                     id: lease.id,
                     ttl_ms: lease.expires_at_ms.saturating_sub(header.clock_ms),
                     granted_ms: lease.ttl_ms,
                 };
-                leases.extend(part.into_iter().map(left));
+                leases.extend(listed.into_iter().map(left));
             }
             more |= leases.len() > limit;
             if more {
@@ -119,7 +120,9 @@ impl CoordinationService {
 
 fn locks_of(served: ReadResponse) -> Result<Vec<ListedLock>, ApiError> {
     let ReadResponse { header, reply, .. } = served;
-    let Reply::Locks(locks) = reply else { return Err(ApiError::unexpected("locks", &reply)) };
+    let QueryResult::Locks(locks) = reply else {
+        return Err(ApiError::unexpected("locks", &reply));
+    };
     let listed = |(name, state): (Bytes, holdfast_kv::LockState)| {
         let ttl_ms = state.expires_at_ms.saturating_sub(header.clock_ms);
         ListedLock { name, state, ttl_ms }
@@ -127,17 +130,17 @@ fn locks_of(served: ReadResponse) -> Result<Vec<ListedLock>, ApiError> {
     Ok(locks.into_iter().map(listed).collect())
 }
 
-/// Merges the responses of all ranges to a request for `part` locks each.
-fn merged(parts: Vec<Vec<ListedLock>>, part: usize, limit: usize) -> ListedLocks {
+/// Merges the responses of all ranges to a request for `range_limit` locks each.
+fn merged(per_range: Vec<Vec<ListedLock>>, range_limit: usize, limit: usize) -> ListedLocks {
     // A range that has reached the limit may have more locks after its last one.
-    let full = parts.iter().filter(|locks| locks.len() >= part);
-    let known_to = full.filter_map(|locks| locks.last()).map(|lock| lock.name.clone()).min();
-    let mut locks: Vec<ListedLock> = parts.into_iter().flatten().collect();
+    let full = per_range.iter().filter(|locks| locks.len() >= range_limit);
+    let complete_up_to = full.filter_map(|locks| locks.last()).map(|lock| lock.name.clone()).min();
+    let mut locks: Vec<ListedLock> = per_range.into_iter().flatten().collect();
     locks.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-    if let Some(last) = &known_to {
+    if let Some(last) = &complete_up_to {
         locks.retain(|lock| lock.name <= *last);
     }
-    let more = known_to.is_some() || locks.len() > limit;
+    let more = complete_up_to.is_some() || locks.len() > limit;
     locks.truncate(limit);
     ListedLocks { locks, more }
 }
@@ -187,7 +190,7 @@ mod tests {
 
     #[test]
     fn nothing_is_told_behind_what_a_range_has_not_told_yet() {
-        let part = |names: &[&'static str]| {
+        let listed = |names: &[&'static str]| {
             let lock = |name: &&'static str| ListedLock {
                 name: Bytes::from_static(name.as_bytes()),
                 state: Default::default(),
@@ -195,9 +198,9 @@ mod tests {
             };
             names.iter().map(lock).collect::<Vec<_>>()
         };
-        let told = |parts: &[&[&'static str]], limit| {
-            let parts = parts.iter().map(|names| part(names)).collect();
-            let ListedLocks { locks, more } = merged(parts, 3, limit);
+        let told = |per_range: &[&[&'static str]], limit| {
+            let per_range = per_range.iter().map(|names| listed(names)).collect();
+            let ListedLocks { locks, more } = merged(per_range, 3, limit);
             (locks.into_iter().map(|lock| lock.name).collect::<Vec<_>>(), more)
         };
         let names = |names: &[&'static str]| {

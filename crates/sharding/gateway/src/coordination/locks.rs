@@ -8,7 +8,6 @@
 //! to anna, and hides it from bob.
 //!
 //! Terms:
-//! * A `Call` has the caller's identity and deadline.
 //! * A `Locator` is the address from which the router finds the range: the keyspace, and the hash
 //!   (*position*) of the lock's name.
 //! * A lock's `standing` says whether this owner holds it, waits for it, or neither.
@@ -25,9 +24,9 @@ use holdfast_runtime::stages;
 use super::CoordinationService;
 use crate::auth::{Keys, Verb};
 use crate::limits;
-use crate::local::step_of;
+use crate::local::step_deadline;
 use crate::lock_owners::{NOBODY, marked, shown};
-use crate::query::{Query, Reply, lock_outcome};
+use crate::query::{Query, QueryResult, lock_outcome};
 use crate::topology::Locator;
 use crate::types::{
     ApiError, ApiResponse, Call, LockAcquire, LockAcquired, LockKeepAlive, LockName, LockRelease,
@@ -54,7 +53,7 @@ impl CoordinationService {
         request: LockAcquire,
     ) -> Result<ApiResponse<LockAcquired>, ApiError> {
         // The wait for the lock may be unlimited, but the access check has a normal deadline.
-        let step = Call { deadline: step_of(call.deadline), ..call.clone() };
+        let step = Call { deadline: step_deadline(call.deadline), ..call.clone() };
         // `check_access` checks that the keyspace exists, and that the caller may use it.
         self.admission.check_access(&step, &request.lock.keyspace).await?;
         limits::ttl(request.ttl_ms)?;
@@ -135,10 +134,10 @@ impl CoordinationService {
         lock_name(&name)?;
         self.authorizer.allow(call, Verb::Lock, keyspace, Keys::One(&name))?;
         let locator = Locator::Position { keyspace, position: position(&name) };
-        let spec = self.topology.spec(locator, &read, None);
+        let spec = self.topology.read_spec(locator, &read, None);
         let served = self.router.read(call, locator, &spec, &Query::Lock(name.clone())).await?;
         match served.reply {
-            Reply::Lock(state) => {
+            QueryResult::Lock(state) => {
                 let value = shown(&name, state, call.identity.name());
                 Ok(ApiResponse { header: served.header, value })
             }

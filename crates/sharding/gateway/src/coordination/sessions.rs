@@ -5,8 +5,8 @@
 //! it by its ID, or by positions that it must own. A *suspended* keyspace rejects clients, for
 //! example because a restore has replaced it.
 //!
-//! A `Call` is the caller's identity and deadline. `admission` checks that a keyspace (a named set
-//! of keys) or range exists and that the caller may use it. `authorizer` checks permissions.
+//! `admission` checks that a keyspace (a named set of keys) or range exists and that the caller may
+//! use it. `authorizer` checks permissions.
 
 use holdfast_kv as kv;
 use holdfast_kv::command::SessionOpen;
@@ -30,7 +30,7 @@ impl CoordinationService {
         match self.admission.find_range(call, &keyspace, range, ApiError::UnknownRange).await {
             // The range belongs to a suspended keyspace, whose name another one has taken.
             // `SessionExpired` makes the client look up the range of its key again.
-            Err(ApiError::UnknownRange(_)) if self.topology.is_of_suspended(range) => {
+            Err(ApiError::UnknownRange(_)) if self.topology.is_in_suspended_keyspace(range) => {
                 return Err(ApiError::SessionExpired);
             }
             found => found?,
@@ -57,11 +57,14 @@ impl CoordinationService {
             self.validator.limits.key(key)?;
         }
         // The command does not contain the key or lease, so the range cannot check that it owns it.
-        // `is_planned` makes the range reject the command if it has split since this lookup.
-        // `Together` addresses the one range that owns all positions from `low` to `high`.
+        // `checks_epoch` makes the range reject the command if it has split since this lookup.
         let at = subject.position();
-        let locator =
-            Locator::Together { keyspace: &keyspace, low: at, high: at, is_planned: true };
+        let locator = Locator::PositionInterval {
+            keyspace: &keyspace,
+            low: at,
+            high: at,
+            checks_epoch: true,
+        };
         let client = client.to_bytes().to_vec().into();
         idle_time(
             self.router.execute_operation(call, locator, None, SessionOpen::new(client)).await?,

@@ -19,7 +19,7 @@ use holdfast_model::ETCD_KEYSPACE;
 use holdfast_runtime::Deadline;
 
 use super::EtcdService;
-use crate::query::{Query, ReadSpec, Reply};
+use crate::query::{Query, QueryResult, ReadSpec};
 use crate::types::{ApiError, ApiResponse, Call, Password, RequiredRole};
 
 /// Time limit of a dummy request, which is sent only so that all logins take equally long.
@@ -36,7 +36,6 @@ impl EtcdService {
         name: String,
         password: Password,
     ) -> Result<ApiResponse<String>, ApiError> {
-        // `admit` fails while this node is starting or draining.
         self.topology.local.admit()?;
         if call.identity.tenant().is_some() {
             self.admission.check_access(call, keyspace).await?;
@@ -78,8 +77,8 @@ impl EtcdService {
             read => read?,
         };
         match served.reply {
-            Reply::Token(Some(value)) => Ok(ApiResponse { header: served.header, value }),
-            Reply::Token(None) => Err(ApiError::Auth(kv::AuthRefusal::AuthFailed)),
+            QueryResult::Token(Some(value)) => Ok(ApiResponse { header: served.header, value }),
+            QueryResult::Token(None) => Err(ApiError::Auth(kv::AuthRefusal::AuthFailed)),
             other => Err(ApiError::unexpected("password", &other)),
         }
     }
@@ -91,7 +90,7 @@ impl EtcdService {
         name: &str,
         password: &Password,
     ) -> Result<ApiResponse<String>, ApiError> {
-        let token = self.authorizer.token_of_cluster(call, name, password).await?;
+        let token = self.authorizer.log_in_to_cluster(call, name, password).await?;
         let value = token.ok_or(ApiError::Auth(kv::AuthRefusal::AuthFailed))?;
         Ok(ApiResponse { header: self.topology.plain_header(), value })
     }

@@ -18,9 +18,9 @@ use holdfast_replica::{DefragmentState, Replica};
 
 use crate::admission::Admission;
 use crate::auth::{Keys, Verb};
-use crate::disk::{DiskReader, Effort};
+use crate::disk::{DiskReader, ReadKind};
 use crate::permissions::Authorizer;
-use crate::query::{Query, Reply};
+use crate::query::{Query, QueryResult};
 use crate::router::Router;
 use crate::tenant_jobs::TenantJobs;
 use crate::topology::{Topology, not_hosted};
@@ -58,11 +58,11 @@ impl EtcdService {
         self.authorizer.allow_etcd(call, &keyspace, &txn)?;
         // `locator` is the address of the range, and `spec` the consistency that the read needs.
         let locator = self.topology.etcd_range(&keyspace)?;
-        let spec = self.topology.spec(locator, &read, None);
+        let spec = self.topology.read_spec(locator, &read, None);
         self.validator.validate(&call.identity, &kv::Command::single(txn.clone()))?;
         let served = self.router.read_monotonic(call, locator, &spec, &Query::Etcd(txn)).await?;
         match served.reply {
-            Reply::Etcd(Ok(value)) => Ok(ApiResponse { header: served.header, value }),
+            QueryResult::Etcd(Ok(value)) => Ok(ApiResponse { header: served.header, value }),
             other => Err(ApiError::unexpected("etcd", &other)),
         }
     }
@@ -78,7 +78,7 @@ impl EtcdService {
         };
         // The size of the keyspace's data, if it has a quota.
         let usage = self.topology.local.usage(range.keyspace);
-        let Some(replica) = self.topology.voter(range.id) else {
+        let Some(replica) = self.topology.local_voter(range.id) else {
             let has_leader = range.leader.is_some() && !self.router.is_leaderless(range);
             return KeyspaceStatus { has_leader, usage, ..KeyspaceStatus::default() };
         };
@@ -120,7 +120,7 @@ impl EtcdService {
             reader.history_hash(revision)
         };
         let value =
-            self.disk.read_disk(Effort::Everything, call.deadline, replica.reader(), hash).await?;
+            self.disk.read_disk(ReadKind::FullScan, call.deadline, replica.reader(), hash).await?;
         Ok(ApiResponse { header: self.own_header(&replica), value })
     }
 
@@ -136,7 +136,6 @@ impl EtcdService {
                 DefragmentState::Done => return Ok(()),
                 DefragmentState::Running => {
                     // A node that is shutting down must not wait for this request.
-                    // `admit` fails while this node is starting or draining.
                     self.topology.local.admit()?;
                     holdfast_runtime::sleep(DEFRAGMENT_POLL).await;
                     continue;

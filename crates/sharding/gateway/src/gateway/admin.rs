@@ -1,10 +1,11 @@
 //! The methods of [`Gateway`] that inspect and change the cluster and its users.
 //!
-//! The `Gateway` is the node's request router, and a `Call` has a request's caller and deadline.
-//! The *map* lists all nodes, keyspaces and ranges (shards), and is stored in range 0. A [`Change`]
-//! is any request that alters the cluster, and its [`Scope`] is its subject, which decides who may
-//! make it. `auditor.note…` and `audited` describe a request for the audit log. `recorded` writes
-//! the records when it completes, and `done` supplies their outcome.
+//! The `Gateway` is the node's request router. The *map* lists all nodes, keyspaces and ranges
+//! (shards), and is stored in range 0. A [`Change`] is any request that alters the cluster, and its
+//! [`Scope`] is its subject, which decides who may make it.
+//!
+//! An audited method describes its request before it runs (`auditor.prepare…`). `with_audit` then
+//! writes the records when the request completes.
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use holdfast_wire::v1;
 use super::Gateway;
 use crate::admin::{Scope, steps_of, validation};
 use crate::audit::{Class, Steps};
-use crate::auditing::{Recorded, done, logged_in};
+use crate::auditing::{WithAudit, login_outcome, plain_outcome};
 use crate::types::{ApiError, Call, Change, ChangeRequest, ChangeResponse, Items, Password, Reply};
 
 impl Gateway {
@@ -41,30 +42,34 @@ impl Gateway {
     fn audited_change<'a>(&'a self, call: &'a Call, change: Change) -> Reply<'a, ChangeResponse> {
         let method = change.name();
         let auditor = &self.shared.auditor;
-        let noted = match scope(&change) {
-            Scope::NewCluster | Scope::Cluster => auditor.note_cluster(call, method, ""),
+        let audit = match scope(&change) {
+            Scope::NewCluster | Scope::Cluster => auditor.prepare_for_cluster(call, method, ""),
             // The preferences for where leaders run.
-            Scope::Preferences(request) => auditor.note_cluster(call, method, changes_of(request)),
-            Scope::Node(id) => auditor.note_cluster(call, method, format_args!("node {id}")),
+            Scope::Preferences(request) => {
+                auditor.prepare_for_cluster(call, method, changes_of(request))
+            }
+            Scope::Node(id) => auditor.prepare_for_cluster(call, method, format_args!("node {id}")),
             Scope::LostNodes(ids) => {
                 let ids = ids.get(..validation::LOST_NODES_MAX).unwrap_or(ids);
-                auditor.note_cluster(call, method, format_args!("nodes {ids:?}"))
+                auditor.prepare_for_cluster(call, method, format_args!("nodes {ids:?}"))
             }
             Scope::Range(id) | Scope::Leader(id) => {
-                auditor.note_cluster(call, method, format_args!("range {id}"))
+                auditor.prepare_for_cluster(call, method, format_args!("range {id}"))
             }
             // `Owner` makes a keyspace forget which tenant (a client CA) its data belongs to.
             Scope::NewKeyspace { name, .. } | Scope::Keyspace(name) | Scope::Owner(name) => {
-                auditor.note_keyspace(call, method, name)
+                auditor.prepare_for_keyspace(call, method, name)
             }
             // The keyspace `with` takes the name `name`, as in a restore.
-            Scope::Replacement { name, with } => auditor.note_replacement(call, method, name, with),
+            Scope::Replacement { name, with } => {
+                auditor.prepare_for_replacement(call, method, name, with)
+            }
         };
         async move {
             self.services.admin.allow_change(call, scope(&change), validate(&change)).await?;
             self.shared.parts.admin.change(call, change).await
         }
-        .recorded(noted, done)
+        .with_audit(audit, plain_outcome)
     }
 
     /// This node's copy of the map.
@@ -135,9 +140,12 @@ impl Gateway {
         request: v1::StateHashRequest,
     ) -> Reply<'a, v1::StateHashResponse> {
         let range = request.range_id;
-        let noted =
-            self.shared.auditor.note_cluster(call, "state_hash", format_args!("range {range}"));
-        self.services.admin.state_hash(call, request).recorded(noted, done)
+        let audit = self.shared.auditor.prepare_for_cluster(
+            call,
+            "state_hash",
+            format_args!("range {range}"),
+        );
+        self.services.admin.state_hash(call, request).with_audit(audit, plain_outcome)
     }
 
     /// Compares the data of a range's replicas. Streams progress reports, and then the result.
@@ -148,7 +156,7 @@ impl Gateway {
         let steps = || Steps::Whole(Class::Admin, "check", format!("range {}", request.range_id));
         let audited = self.shared.auditor.audited(call, None, steps);
         let parts = self.services.admin.check(call, RangeId(request.range_id));
-        self.shared.auditor.recorded_items(call, audited, parts)
+        self.shared.auditor.audit_stream(call, audited, parts)
     }
 
     /// Counts the keys of a keyspace and their size: first the progress, last the complete totals.
@@ -178,8 +186,8 @@ impl Gateway {
         name: &'a str,
         password: Password,
     ) -> Reply<'a, v1::LoginResponse> {
-        let noted = self.shared.auditor.note_cluster(call, "log_in", name);
-        self.services.admin.login(call, name, password).recorded(noted, logged_in)
+        let audit = self.shared.auditor.prepare_for_cluster(call, "log_in", name);
+        self.services.admin.login(call, name, password).with_audit(audit, login_outcome)
     }
 
     /// Returns a token by which another node recognizes this one, to ask it for a caller that may
@@ -208,8 +216,8 @@ impl Gateway {
         call: &'a Call,
         request: v1::ExportUsersRequest,
     ) -> Reply<'a, v1::ExportUsersResponse> {
-        let noted = self.shared.auditor.note_cluster(call, "export_users", "");
-        self.services.admin.export_users(call, request).recorded(noted, done)
+        let audit = self.shared.auditor.prepare_for_cluster(call, "export_users", "");
+        self.services.admin.export_users(call, request).with_audit(audit, plain_outcome)
     }
 
     /// Stores exported users and roles, unless the cluster has other users.
@@ -221,8 +229,8 @@ impl Gateway {
         call: &'a Call,
         request: v1::ImportUsersRequest,
     ) -> Reply<'a, v1::ImportUsersResponse> {
-        let noted = self.shared.auditor.note_cluster(call, "import_users", "");
-        self.services.admin.import_users(call, request).recorded(noted, done)
+        let audit = self.shared.auditor.prepare_for_cluster(call, "import_users", "");
+        self.services.admin.import_users(call, request).with_audit(audit, plain_outcome)
     }
 
     /// Changes the users or roles.
@@ -234,8 +242,9 @@ impl Gateway {
         call: &'a Call,
         request: v1::ChangeUsersRequest,
     ) -> Reply<'a, v1::ChangeUsersResponse> {
-        let noted = self.shared.auditor.note_change(call, || steps_of(request.change.as_ref()));
-        self.services.admin.change_users(call, request).recorded(noted, done)
+        let audit =
+            self.shared.auditor.prepare_for_change(call, || steps_of(request.change.as_ref()));
+        self.services.admin.change_users(call, request).with_audit(audit, plain_outcome)
     }
 }
 

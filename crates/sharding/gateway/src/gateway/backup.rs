@@ -11,9 +11,9 @@
 //! All methods audit in the same way. For example, to suspend range 7:
 //! 1. `Steps::Whole` describes the request: an administrative action (`Class::Admin`) with the name
 //!    "suspend_range" and the target "range 7". `Steps::Scoped` also has an interval of keys.
-//! 2. `note` combines that with the caller, which it takes from the `Call`.
-//! 3. `recorded` awaits the response and writes the record. Its last argument, here `filled`,
-//!    extracts the outcome (`Ended`) from a successful response.
+//! 2. `auditor.prepare` combines that with the caller's identity.
+//! 3. `with_audit` awaits the response and writes the record. Its last argument extracts the
+//!    outcome (`Ended`) from a successful response.
 
 use holdfast_access::Interval;
 use holdfast_model::{KeyspaceId, RangeId};
@@ -21,7 +21,7 @@ use holdfast_wire::v1;
 
 use super::Gateway;
 use crate::audit::{Class, Ended, Steps};
-use crate::auditing::{AuditContext, Recorded};
+use crate::auditing::{AuditContext, WithAudit};
 use crate::types::{BackupPage, Call, Fill, Reply};
 
 impl Gateway {
@@ -33,8 +33,8 @@ impl Gateway {
         request: v1::BackupReadRequest,
     ) -> Reply<'a, BackupPage> {
         let keyspace = self.shared.topology.keyspace_with_id(KeyspaceId(request.keyspace_id));
-        let noted = self.note_backup(call, keyspace, || steps_of_read(&request));
-        self.services.backup.read(call, request).recorded(noted, read)
+        let audit = self.prepare_backup_audit(call, keyspace, || steps_of_read(&request));
+        self.services.backup.read(call, request).with_audit(audit, page_outcome)
     }
 
     /// Returns all users, roles and authentication settings of an etcd keyspace, with the hashes of
@@ -50,8 +50,8 @@ impl Gateway {
         keyspace: &'a str,
     ) -> Reply<'a, v1::EtcdAuth> {
         let steps = || Steps::Whole(Class::Admin, "read_backup", "users".into());
-        let noted = self.shared.auditor.note(call, keyspace, steps);
-        self.services.backup.etcd_auth(call, keyspace).recorded(noted, exported)
+        let audit = self.shared.auditor.prepare(call, keyspace, steps);
+        self.services.backup.etcd_auth(call, keyspace).with_audit(audit, export_outcome)
     }
 
     /// Suspends, fills, advances or resumes a range, as the service `Backup` does.
@@ -68,21 +68,22 @@ impl Gateway {
             Fill::Resume => "resume_range",
         };
         let steps = || Steps::Whole(Class::Admin, method, format!("range {}", range.0));
-        let noted = self.note_backup(call, self.shared.topology.keyspace_of_range(range), steps);
-        self.services.backup.fill(call, range, fill).recorded(noted, filled)
+        let audit =
+            self.prepare_backup_audit(call, self.shared.topology.keyspace_of_range(range), steps);
+        self.services.backup.fill(call, range, fill).with_audit(audit, fill_outcome)
     }
 
     /// Prepares the record of a request whose keyspace this node may not know.
-    fn note_backup<'a>(
+    fn prepare_backup_audit<'a>(
         &'a self,
         call: &'a Call,
         keyspace: Option<String>,
         describe: impl FnOnce() -> Steps,
     ) -> AuditContext<'a> {
         match keyspace {
-            Some(keyspace) => self.shared.auditor.note(call, &keyspace, describe),
+            Some(keyspace) => self.shared.auditor.prepare(call, &keyspace, describe),
             // Audited as a request about the whole cluster.
-            None => self.shared.auditor.note_change(call, describe),
+            None => self.shared.auditor.prepare_for_change(call, describe),
         }
     }
 }
@@ -105,15 +106,15 @@ fn steps_of_read(request: &v1::BackupReadRequest) -> Steps {
 
 /// Returns the audited outcome of a page. `upto` is the revision up to which it was read.
 /// `has_changed: true` logs the outcome as OK, also for a read.
-fn read(read: &BackupPage) -> Ended<'_> {
+fn page_outcome(read: &BackupPage) -> Ended<'_> {
     Ended::Done { revision: read.page.upto, has_changed: true }
 }
 
-fn exported(_: &v1::EtcdAuth) -> Ended<'_> {
+fn export_outcome(_: &v1::EtcdAuth) -> Ended<'_> {
     Ended::Done { revision: 0, has_changed: true }
 }
 
-fn filled(response: &v1::FillResponse) -> Ended<'_> {
+fn fill_outcome(response: &v1::FillResponse) -> Ended<'_> {
     let revision = response.header.as_ref().map_or(0, |header| header.revision);
     Ended::Done { revision, has_changed: true }
 }

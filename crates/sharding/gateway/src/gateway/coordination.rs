@@ -1,14 +1,12 @@
 //! The methods of [`Gateway`] for sessions (which deduplicate retried writes), leases and locks.
 //!
-//! Most of them describe the request for the audit log (`note…`), pass it to
-//! [`crate::coordination`], and write the audit records when it completes (`recorded`).
+//! The `Gateway` is the node's request router. Most methods describe the request for the audit log
+//! (`prepare…`), pass it to [`crate::coordination`], and write the audit records when it completes
+//! (`with_audit`). `Steps::Whole` describes a request whose target is not a key, and its `Class`
+//! (read, write, …) decides at which audit level it is recorded.
 //!
-//! The `Gateway` is the node's request router, and a `Call` has a request's caller and deadline.
-//! `done_at` gives a successful request the revision of its response in the audit record, and
-//! `done_if` also records whether it changed anything. `Steps::Whole` describes a request whose
-//! target is not a key, and its `Class` (read, write, …) decides at which audit level it is
-//! recorded. A session belongs to one range (shard), and its `watermark` is the lowest sequence
-//! number that the client may still retry.
+//! A session belongs to one range (shard). Its `watermark` is the lowest sequence number that the
+//! client may still retry.
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -21,7 +19,7 @@ use holdfast_runtime::Deadline;
 
 use super::Gateway;
 use crate::audit::{Class, Ended, Steps};
-use crate::auditing::{AuditContext, Recorded, done_at, done_if};
+use crate::auditing::{AuditContext, WithAudit, outcome_at_revision, outcome_if_changed};
 use crate::timing::Outcome;
 use crate::topology::Locator;
 use crate::types::{
@@ -36,40 +34,43 @@ const REFUSED_RENEWALS_AT_ONCE: usize = 4;
 
 impl types::Session for Gateway {
     fn open<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, ApiResponse<u64>> {
-        let noted = self.note_session(call, "open_session", &session);
+        let audit = self.prepare_session_audit(call, "open_session", &session);
         let client = session.client.to_bytes().to_vec().into();
         self.services
             .coordination
             .session(call, session, SessionOpen::new(client).into())
-            .recorded(noted, done_at)
+            .with_audit(audit, outcome_at_revision)
     }
 
     /// Like `open`, but finds the range from the *position* (hash) of a key or a lease.
     fn open_for<'a>(&'a self, call: &'a Call, session: SessionFor) -> Reply<'a, ApiResponse<u64>> {
         let keyspace = session.keyspace.as_str();
-        let noted = self.shared.auditor.note(call, keyspace, || {
+        let audit = self.shared.auditor.prepare(call, keyspace, || {
             let locator = Locator::Position { keyspace, position: session.subject.position() };
             let target = self.shared.topology.resolve(locator);
             let target = target.map(|target| format!("range {}", target.range.0));
             Steps::Whole(Class::Read, "open_session", target.unwrap_or_default())
         });
-        self.services.coordination.session_for(call, session).recorded(noted, done_at)
+        self.services.coordination.session_for(call, session).with_audit(audit, outcome_at_revision)
     }
 
     fn keep_alive<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, ApiResponse<u64>> {
-        let noted = self.note_session(call, "keep_session", &session);
+        let audit = self.prepare_session_audit(call, "keep_session", &session);
         let client = session.client.to_bytes().to_vec().into();
         let operation = SessionKeepAlive { client, watermark: session.watermark };
-        self.services.coordination.session(call, session, operation.into()).recorded(noted, done_at)
+        self.services
+            .coordination
+            .session(call, session, operation.into())
+            .with_audit(audit, outcome_at_revision)
     }
 
     fn close<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, ApiResponse<u64>> {
-        let noted = self.note_session(call, "close_session", &session);
+        let audit = self.prepare_session_audit(call, "close_session", &session);
         let client = session.client.to_bytes().to_vec().into();
         self.services
             .coordination
             .session(call, session, SessionClose { client }.into())
-            .recorded(noted, done_at)
+            .with_audit(audit, outcome_at_revision)
     }
 }
 
@@ -81,8 +82,8 @@ impl types::Lease for Gateway {
     ) -> Reply<'a, ApiResponse<kv::LeaseOutcome>> {
         let class = Class::Write;
         let id = request.id;
-        let noted = self.note_lease(call, (class, "grant_lease"), &request.keyspace, id);
-        self.services.coordination.lease_grant(call, request).recorded(noted, done_at)
+        let audit = self.prepare_lease_audit(call, (class, "grant_lease"), &request.keyspace, id);
+        self.services.coordination.lease_grant(call, request).with_audit(audit, outcome_at_revision)
     }
 
     fn renew<'a>(
@@ -91,13 +92,13 @@ impl types::Lease for Gateway {
         keyspace: &'a str,
         id: LeaseId,
     ) -> Reply<'a, ApiResponse<LeaseRemaining>> {
-        let noted = self.note_lease(call, (Class::Read, "renew_lease"), keyspace, id);
+        let audit = self.prepare_lease_audit(call, (Class::Read, "renew_lease"), keyspace, id);
         let renewed = async move {
             let ApiResponse { header, mut value } =
                 self.services.coordination.lease_renew(call, keyspace, &[id]).await?;
             Ok(ApiResponse { header, value: value.remove(0) })
         };
-        renewed.recorded(noted, done_at)
+        renewed.with_audit(audit, outcome_at_revision)
     }
 
     fn revoke<'a>(
@@ -107,11 +108,11 @@ impl types::Lease for Gateway {
         id: LeaseId,
         session: Option<SessionTag>,
     ) -> Reply<'a, ApiResponse<kv::LeaseOutcome>> {
-        let noted = self.note_lease(call, (Class::Write, "revoke_lease"), keyspace, id);
+        let audit = self.prepare_lease_audit(call, (Class::Write, "revoke_lease"), keyspace, id);
         self.services
             .coordination
             .lease_revoke(call, keyspace, id, session)
-            .recorded(noted, done_at)
+            .with_audit(audit, outcome_at_revision)
     }
 
     /// Returns the state of a lease, with its attached keys if `keys` is set.
@@ -122,8 +123,11 @@ impl types::Lease for Gateway {
         id: LeaseId,
         keys: bool,
     ) -> Reply<'a, ApiResponse<Option<LeaseState>>> {
-        let noted = self.note_lease(call, (Class::Read, "get_lease"), keyspace, id);
-        self.services.coordination.lease_get(call, keyspace, id, keys).recorded(noted, done_at)
+        let audit = self.prepare_lease_audit(call, (Class::Read, "get_lease"), keyspace, id);
+        self.services
+            .coordination
+            .lease_get(call, keyspace, id, keys)
+            .with_audit(audit, outcome_at_revision)
     }
 
     fn leases<'a>(
@@ -133,8 +137,12 @@ impl types::Lease for Gateway {
         after: LeaseId,
         limit: usize,
     ) -> Reply<'a, ApiResponse<Vec<ListedLease>>> {
-        let noted = self.note_lease(call, (Class::Read, "list_leases"), keyspace, LeaseId(0));
-        self.services.coordination.lease_list(call, keyspace, after, limit).recorded(noted, done_at)
+        let audit =
+            self.prepare_lease_audit(call, (Class::Read, "list_leases"), keyspace, LeaseId(0));
+        self.services
+            .coordination
+            .lease_list(call, keyspace, after, limit)
+            .with_audit(audit, outcome_at_revision)
     }
 
     /// Lists leases with their remaining time, and returns whether there may be more.
@@ -145,11 +153,12 @@ impl types::Lease for Gateway {
         after: LeaseId,
         limit: usize,
     ) -> Reply<'a, ApiResponse<(Vec<LeaseRemaining>, bool)>> {
-        let noted = self.note_lease(call, (Class::Read, "list_leases"), keyspace, LeaseId(0));
+        let audit =
+            self.prepare_lease_audit(call, (Class::Read, "list_leases"), keyspace, LeaseId(0));
         self.services
             .coordination
             .lease_list_of_all(call, keyspace, after, limit)
-            .recorded(noted, done_at)
+            .with_audit(audit, outcome_at_revision)
     }
 }
 
@@ -159,8 +168,8 @@ impl types::Lock for Gateway {
         call: &'a Call,
         request: LockAcquire,
     ) -> Reply<'a, ApiResponse<LockAcquired>> {
-        let noted = self.note_lock(call, (Class::Write, "acquire_lock"), &request.lock);
-        self.services.coordination.lock_acquire(call, request).recorded(noted, acquired)
+        let audit = self.prepare_lock_audit(call, (Class::Write, "acquire_lock"), &request.lock);
+        self.services.coordination.lock_acquire(call, request).with_audit(audit, acquire_outcome)
     }
 
     fn keep_alive<'a>(
@@ -168,13 +177,16 @@ impl types::Lock for Gateway {
         call: &'a Call,
         request: LockKeepAlive,
     ) -> Reply<'a, ApiResponse<u64>> {
-        let noted = self.note_lock(call, (Class::Read, "keep_lock"), &request.lock);
-        self.services.coordination.lock_keep_alive(call, request).recorded(noted, done_at)
+        let audit = self.prepare_lock_audit(call, (Class::Read, "keep_lock"), &request.lock);
+        self.services
+            .coordination
+            .lock_keep_alive(call, request)
+            .with_audit(audit, outcome_at_revision)
     }
 
     fn release<'a>(&'a self, call: &'a Call, request: LockRelease) -> Reply<'a, ApiResponse<bool>> {
-        let noted = self.note_lock(call, (Class::Write, "release_lock"), &request.lock);
-        self.services.coordination.lock_release(call, request).recorded(noted, released)
+        let audit = self.prepare_lock_audit(call, (Class::Write, "release_lock"), &request.lock);
+        self.services.coordination.lock_release(call, request).with_audit(audit, release_outcome)
     }
 
     fn inspect<'a>(
@@ -185,8 +197,11 @@ impl types::Lock for Gateway {
         read: ReadOptions,
     ) -> Reply<'a, ApiResponse<kv::LockState>> {
         let steps = || Steps::Keys(Class::Read, "get_lock", vec![name.clone()]);
-        let noted = self.shared.auditor.note(call, keyspace, steps);
-        self.services.coordination.lock_inspect(call, keyspace, name, read).recorded(noted, done_at)
+        let audit = self.shared.auditor.prepare(call, keyspace, steps);
+        self.services
+            .coordination
+            .lock_inspect(call, keyspace, name, read)
+            .with_audit(audit, outcome_at_revision)
     }
 
     fn list<'a>(
@@ -194,11 +209,11 @@ impl types::Lock for Gateway {
         call: &'a Call,
         request: LockList,
     ) -> Reply<'a, ApiResponse<ListedLocks>> {
-        let noted = self.shared.auditor.note(call, &request.keyspace, || {
+        let audit = self.shared.auditor.prepare(call, &request.keyspace, || {
             let Interval { start, end } = Interval::prefix(&request.prefix);
             Steps::Interval(Class::Read, "list_locks", start, end)
         });
-        self.services.coordination.lock_list(call, request).recorded(noted, done_at)
+        self.services.coordination.lock_list(call, request).with_audit(audit, outcome_at_revision)
     }
 }
 
@@ -241,12 +256,13 @@ impl Gateway {
     ) -> Vec<Result<ApiResponse<LeaseRemaining>, ApiError>> {
         let mut at_once = REFUSED_RENEWALS_AT_ONCE;
         if ids.len() > 1 {
-            let noted = self.note_lease(call, (Class::Read, "renew_lease"), keyspace, LeaseId(0));
+            let audit =
+                self.prepare_lease_audit(call, (Class::Read, "renew_lease"), keyspace, LeaseId(0));
             match self
                 .services
                 .coordination
                 .lease_renew(call, keyspace, ids)
-                .recorded(noted, done_at)
+                .with_audit(audit, outcome_at_revision)
                 .await
             {
                 Ok(ApiResponse { header, value }) => {
@@ -278,7 +294,7 @@ impl Gateway {
         self.services.coordination.hidden_owner(secret)
     }
 
-    fn note_session<'a>(
+    fn prepare_session_audit<'a>(
         &'a self,
         call: &'a Call,
         method: &'static str,
@@ -286,10 +302,10 @@ impl Gateway {
     ) -> AuditContext<'a> {
         let range = session.range.0;
         let steps = || Steps::Whole(Class::Read, method, format!("range {range}"));
-        self.shared.auditor.note(call, &session.keyspace, steps)
+        self.shared.auditor.prepare(call, &session.keyspace, steps)
     }
 
-    fn note_lease<'a>(
+    fn prepare_lease_audit<'a>(
         &'a self,
         call: &'a Call,
         (class, method): (Class, &'static str),
@@ -299,26 +315,26 @@ impl Gateway {
         // Id 0 stands for no lease, or for one whose id is still to be chosen.
         let target = || if id.0 == 0 { String::new() } else { format!("lease {id}") };
         let steps = || Steps::Whole(class, method, target());
-        self.shared.auditor.note(call, keyspace, steps)
+        self.shared.auditor.prepare(call, keyspace, steps)
     }
 
-    fn note_lock<'a>(
+    fn prepare_lock_audit<'a>(
         &'a self,
         call: &'a Call,
         (class, method): (Class, &'static str),
         lock: &LockName,
     ) -> AuditContext<'a> {
         let steps = || Steps::Keys(class, method, vec![lock.name.clone()]);
-        self.shared.auditor.note(call, &lock.keyspace, steps)
+        self.shared.auditor.prepare(call, &lock.keyspace, steps)
     }
 }
 
-/// The end of an attempt to take a lock, for its record.
-fn acquired(answer: &ApiResponse<LockAcquired>) -> Ended<'_> {
-    done_if(answer, answer.value.token != 0)
+/// The audited outcome of an attempt to take a lock.
+fn acquire_outcome(response: &ApiResponse<LockAcquired>) -> Ended<'_> {
+    outcome_if_changed(response, response.value.token != 0)
 }
 
-/// The end of a release, for its record.
-fn released(answer: &ApiResponse<bool>) -> Ended<'_> {
-    done_if(answer, answer.value)
+/// The audited outcome of a release.
+fn release_outcome(response: &ApiResponse<bool>) -> Ended<'_> {
+    outcome_if_changed(response, response.value)
 }

@@ -9,15 +9,15 @@
 //!    from there on. The mark is labeled with its owner, the *holder*.
 //! 3. `release_marks` lets the ranges compact that history again.
 //!
-//! `auditor.note…` describes a request before it runs. `.recorded(noted, done)` writes the audit
-//! record afterwards, with the outcome `done` after a success. A request of `Class::Admin` is a
-//! change, whereas one of `Class::Check` is recorded only if it is denied.
+//! `auditor.prepare…` describes a request before it runs, and `with_audit` writes the record
+//! afterwards. A request of `Class::Admin` is a change, whereas one of `Class::Check` is recorded
+//! only if it is denied.
 
 use holdfast_wire::v1;
 
 use super::Gateway;
 use crate::audit::{Class, Steps};
-use crate::auditing::{Recorded, done};
+use crate::auditing::{WithAudit, plain_outcome};
 use crate::types::{Call, Reply};
 
 impl Gateway {
@@ -30,9 +30,9 @@ impl Gateway {
         call: &'a Call,
         request: v1::CutRequest,
     ) -> Reply<'a, v1::CutResponse> {
-        let target = of_marks(&request.keyspaces, &request.holder);
-        let noted = self.shared.auditor.note_cluster(call, "cut", target);
-        self.services.admin.cut(call, request).recorded(noted, done)
+        let target = describe_marks(&request.keyspaces, &request.holder);
+        let audit = self.shared.auditor.prepare_for_cluster(call, "cut", target);
+        self.services.admin.cut(call, request).with_audit(audit, plain_outcome)
     }
 
     /// Releases the marks that cuts have kept for a holder.
@@ -41,9 +41,9 @@ impl Gateway {
         call: &'a Call,
         request: v1::ReleaseMarksRequest,
     ) -> Reply<'a, v1::ReleaseMarksResponse> {
-        let target = of_marks(&request.keyspaces, &request.holder);
-        let noted = self.shared.auditor.note_cluster(call, "release_marks", target);
-        self.services.admin.release_marks(call, request).recorded(noted, done)
+        let target = describe_marks(&request.keyspaces, &request.holder);
+        let audit = self.shared.auditor.prepare_for_cluster(call, "release_marks", target);
+        self.services.admin.release_marks(call, request).with_audit(audit, plain_outcome)
     }
 
     /// Acquires, renews or releases the right to run a backup schedule, and records a success.
@@ -55,8 +55,8 @@ impl Gateway {
         // Runners and standbys repeat their claim every few seconds, which would flood the log.
         let class = if request.success.is_some() { Class::Admin } else { Class::Check };
         let steps = || Steps::Whole(class, "claim_schedule", request.name.clone());
-        let noted = self.shared.auditor.note_change(call, steps);
-        self.services.admin.claim_schedule(call, request).recorded(noted, done)
+        let audit = self.shared.auditor.prepare_for_change(call, steps);
+        self.services.admin.claim_schedule(call, request).with_audit(audit, plain_outcome)
     }
 
     /// Records the status of a backup schedule, such as a failure, or a request to its runner.
@@ -65,8 +65,8 @@ impl Gateway {
         call: &'a Call,
         request: v1::UpdateScheduleRequest,
     ) -> Reply<'a, v1::UpdateScheduleResponse> {
-        let noted = self.shared.auditor.note_cluster(call, "update_schedule", &request.name);
-        self.services.admin.update_schedule(call, request).recorded(noted, done)
+        let audit = self.shared.auditor.prepare_for_cluster(call, "update_schedule", &request.name);
+        self.services.admin.update_schedule(call, request).with_audit(audit, plain_outcome)
     }
 
     /// Lists the backup schedules.
@@ -83,13 +83,13 @@ impl Gateway {
         call: &'a Call,
         request: v1::ForgetScheduleRequest,
     ) -> Reply<'a, v1::ForgetScheduleResponse> {
-        let noted = self.shared.auditor.note_cluster(call, "forget_schedule", &request.name);
-        self.services.admin.forget_schedule(call, request).recorded(noted, done)
+        let audit = self.shared.auditor.prepare_for_cluster(call, "forget_schedule", &request.name);
+        self.services.admin.forget_schedule(call, request).with_audit(audit, plain_outcome)
     }
 }
 
 /// Describes the target of a request about marks, for the audit log.
-fn of_marks(keyspaces: &[String], holder: &str) -> String {
+fn describe_marks(keyspaces: &[String], holder: &str) -> String {
     let keyspaces = if keyspaces.is_empty() { "*".to_owned() } else { keyspaces.join(",") };
     if holder.is_empty() { keyspaces } else { format!("{keyspaces} for {holder}") }
 }

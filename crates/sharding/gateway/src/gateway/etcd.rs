@@ -2,13 +2,11 @@
 //! has one *range* (shard), follows etcd's semantics, and can have its own users.
 //!
 //! Most methods pass a request to a service, and add auditing and metrics:
-//! * `auditor.note` prepares the audit record from `Steps`: either the operations on keys, or one
-//!   action (`Whole`) with a name, a target, and a `Class` that selects its audit level.
-//! * `recorded` writes that record when the request completes. Its last argument (`done`,
-//!   `done_at`, `ran_read`, `logged_in`) derives the logged outcome from the response.
-//! * `measured` counts the request in the keyspace's metrics.
-//!
-//! A `Call` is the caller's identity and deadline, and a `Reply` is the future of a response.
+//! * `auditor.prepare` prepares the audit record from `Steps`: either the operations on keys, or
+//!   one action (`Whole`) with a name, a target, and a `Class` that selects its audit level.
+//! * `with_audit` writes that record when the request completes. Its last argument derives the
+//!   logged outcome from the response.
+//! * `with_metrics` counts the request in the keyspace's metrics.
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -16,8 +14,10 @@ use holdfast_model::Revision;
 
 use super::Gateway;
 use crate::audit::{Class, Steps};
-use crate::auditing::{Recorded, done, done_at, logged_in, ran_read};
-use crate::meter::Measured;
+use crate::auditing::{
+    WithAudit, etcd_read_outcome, login_outcome, outcome_at_revision, plain_outcome,
+};
+use crate::meter::WithMetrics;
 use crate::types::{
     ApiError, ApiResponse, Call, EtcdRead, KeyspaceStatus, Password, Reply, RequiredRole,
 };
@@ -30,9 +30,13 @@ impl Gateway {
         request: EtcdRead,
     ) -> Reply<'a, ApiResponse<kv::EtcdOutcome>> {
         let steps = || Steps::Operations(vec![request.txn.clone().into()]);
-        let timed = self.shared.meter.read(call, &request.keyspace);
-        let noted = self.shared.auditor.note(call, &request.keyspace, steps);
-        self.services.etcd.etcd_read(call, request).measured(timed).recorded(noted, ran_read)
+        let measurement = self.shared.meter.read(call, &request.keyspace);
+        let audit = self.shared.auditor.prepare(call, &request.keyspace, steps);
+        self.services
+            .etcd
+            .etcd_read(call, request)
+            .with_metrics(measurement)
+            .with_audit(audit, etcd_read_outcome)
     }
 
     /// Returns the state of a keyspace of one range, from memory. For a keyspace that this node
@@ -77,8 +81,11 @@ impl Gateway {
         revision: Revision,
     ) -> Reply<'a, ApiResponse<kv::HistoryHash>> {
         let steps = || Steps::Whole(Class::Read, "history_hash", String::new());
-        let noted = self.shared.auditor.note(call, keyspace, steps);
-        self.services.etcd.history_hash(call, keyspace, revision).recorded(noted, done_at)
+        let audit = self.shared.auditor.prepare(call, keyspace, steps);
+        self.services
+            .etcd
+            .history_hash(call, keyspace, revision)
+            .with_audit(audit, outcome_at_revision)
     }
 
     /// Frees the disk space of the compacted history of an etcd keyspace on this node, and returns
@@ -88,8 +95,8 @@ impl Gateway {
     /// [`ApiError::Deadline`]: the work continues. [`ApiError::FailedPrecondition`]: it has failed.
     pub fn defragment<'a>(&'a self, call: &'a Call, keyspace: &'a str) -> Reply<'a, ()> {
         let steps = || Steps::Whole(Class::Admin, "defragment", String::new());
-        let noted = self.shared.auditor.note(call, keyspace, steps);
-        self.services.etcd.defragment(call, keyspace).recorded(noted, done)
+        let audit = self.shared.auditor.prepare(call, keyspace, steps);
+        self.services.etcd.defragment(call, keyspace).with_audit(audit, plain_outcome)
     }
 
     /// Issues a token for the user called `name` of an etcd keyspace, if `password` is right. If
@@ -106,8 +113,11 @@ impl Gateway {
         password: Password,
     ) -> Reply<'a, ApiResponse<String>> {
         let steps = || Steps::Whole(Class::Admin, "log_in", name.clone());
-        let noted = self.shared.auditor.note(call, keyspace, steps);
-        self.services.etcd.authenticate(call, keyspace, name, password).recorded(noted, logged_in)
+        let audit = self.shared.auditor.prepare(call, keyspace, steps);
+        self.services
+            .etcd
+            .authenticate(call, keyspace, name, password)
+            .with_audit(audit, login_outcome)
     }
 
     /// Checks that the caller has `role` in an etcd keyspace; without authentication, every caller
@@ -129,8 +139,8 @@ impl Gateway {
             };
             Steps::Whole(Class::Check, "require_role", role.to_owned())
         };
-        let noted = self.shared.auditor.note(call, keyspace, steps);
-        self.services.admission.require(call, keyspace, role).recorded(noted, done)
+        let audit = self.shared.auditor.prepare(call, keyspace, steps);
+        self.services.admission.require(call, keyspace, role).with_audit(audit, plain_outcome)
     }
 
     /// Hashes a password to store for a user.

@@ -1,12 +1,12 @@
 //! The methods of [`Gateway`] for keys and values: reads, writes, scans and watches.
 //!
-//! Most of them pass the request to a service, and wrap it twice. `measured` counts it in the
-//! keyspace's metrics. `recorded` writes the audit records that `auditor.note` has prepared from
-//! `Steps`, the request's operations and keys. Its second argument (`done_at`, `ran`, `each_found`
-//! and so on) extracts the outcome for those records from the response.
+//! The `Gateway` is the node's request router. Most methods pass the request to a service, and wrap
+//! it twice:
+//! * `with_metrics` counts it in the keyspace's metrics.
+//! * `with_audit` writes the audit records that `auditor.prepare` has prepared from `Steps`, the
+//!   request's operations and keys. Its second argument extracts their outcome from the response.
 //!
-//! The `Gateway` is the node's request router, and a `Call` has a request's caller and deadline. A
-//! *range* is a shard of a keyspace. A *session* is the state with which a range recognizes a
+//! A *range* is a shard of a keyspace. A *session* is the state with which a range recognizes a
 //! retried write.
 
 use std::collections::BTreeMap;
@@ -18,9 +18,12 @@ use holdfast_model::{KeyspaceKind, RangeId, millis, position};
 
 use super::Gateway;
 use crate::audit::{Class, Ended, Steps};
-use crate::auditing::{Recorded, done_at, done_if, each_found, each_ran, ran};
+use crate::auditing::{
+    WithAudit, batch_get_outcome, batch_write_outcome, outcome_at_revision, outcome_if_changed,
+    write_outcome,
+};
 use crate::keys::DistantLease;
-use crate::meter::Measured;
+use crate::meter::WithMetrics;
 use crate::topology::Locator;
 use crate::types::{
     self, ApiError, ApiResponse, BatchGet, BatchWrite, Call, DeletePrefix, Deleted, EtcdRead, Get,
@@ -32,9 +35,13 @@ impl Gateway {
     /// Reads one key; see [`crate::api::Kv::get`].
     pub fn get<'a>(&'a self, call: &'a Call, request: Get) -> Reply<'a, ApiResponse<GetResult>> {
         let steps = || Steps::Keys(Class::Read, "get", vec![request.key.clone()]);
-        let timed = self.shared.meter.read(call, &request.keyspace);
-        let noted = self.shared.auditor.note(call, &request.keyspace, steps);
-        self.services.kv.get(call, request).measured(timed).recorded(noted, done_at)
+        let measurement = self.shared.meter.read(call, &request.keyspace);
+        let audit = self.shared.auditor.prepare(call, &request.keyspace, steps);
+        self.services
+            .kv
+            .get(call, request)
+            .with_metrics(measurement)
+            .with_audit(audit, outcome_at_revision)
     }
 
     /// Reads many keys; see [`crate::api::Kv::batch_get`].
@@ -44,9 +51,13 @@ impl Gateway {
         request: BatchGet,
     ) -> Reply<'a, ApiResponse<Vec<ItemFound>>> {
         let steps = || Steps::Keys(Class::Read, "get", request.keys.clone());
-        let timed = self.shared.meter.read(call, &request.keyspace);
-        let noted = self.shared.auditor.note(call, &request.keyspace, steps);
-        self.services.kv.batch_get(call, request).measured(timed).recorded(noted, each_found)
+        let measurement = self.shared.meter.read(call, &request.keyspace);
+        let audit = self.shared.auditor.prepare(call, &request.keyspace, steps);
+        self.services
+            .kv
+            .batch_get(call, request)
+            .with_metrics(measurement)
+            .with_audit(audit, batch_get_outcome)
     }
 
     /// Carries out one mutation or transaction; see [`crate::api::Kv::write`].
@@ -56,17 +67,20 @@ impl Gateway {
         request: Write,
     ) -> Reply<'a, ApiResponse<kv::Outcome>> {
         let steps = || Steps::Operations(vec![request.operation.clone()]);
-        let timed = self.shared.meter.write(call, &request.keyspace);
-        let noted = self.shared.auditor.note(call, &request.keyspace, steps);
+        let measurement = self.shared.meter.write(call, &request.keyspace);
+        let audit = self.shared.auditor.prepare(call, &request.keyspace, steps);
         let kv = &self.services.kv;
         // A `DistantLease` hashes elsewhere than the key to attach, so the key's range may not have
         // it. If the write fails with "lease not found" although the lease is live,
         // `write_explained` returns an error with the real cause.
         if let Some(distant) = DistantLease::of(&request.keyspace, &request.operation) {
             let write = kv.write(call, request).boxed();
-            return kv.write_explained(call, distant, write).measured(timed).recorded(noted, ran);
+            return kv
+                .write_explained(call, distant, write)
+                .with_metrics(measurement)
+                .with_audit(audit, write_outcome);
         }
-        kv.write(call, request).measured(timed).recorded(noted, ran)
+        kv.write(call, request).with_metrics(measurement).with_audit(audit, write_outcome)
     }
 
     /// Does the same as [`Gateway::write`] for a conditional put or delete, but only in `range`. If
@@ -78,14 +92,19 @@ impl Gateway {
         range: RangeId,
     ) -> Reply<'a, ApiResponse<kv::Outcome>> {
         let steps = || Steps::Operations(vec![request.operation.clone()]);
-        let timed = self.shared.meter.write(call, &request.keyspace);
-        let noted = self.shared.auditor.note(call, &request.keyspace, steps);
+        let measurement = self.shared.meter.write(call, &request.keyspace);
+        let audit = self.shared.auditor.prepare(call, &request.keyspace, steps);
         let kv = &self.services.kv;
         if let Some(distant) = DistantLease::of(&request.keyspace, &request.operation) {
             let write = kv.write_in_range(call, request, range).boxed();
-            return kv.write_explained(call, distant, write).measured(timed).recorded(noted, ran);
+            return kv
+                .write_explained(call, distant, write)
+                .with_metrics(measurement)
+                .with_audit(audit, write_outcome);
         }
-        kv.write_in_range(call, request, range).measured(timed).recorded(noted, ran)
+        kv.write_in_range(call, request, range)
+            .with_metrics(measurement)
+            .with_audit(audit, write_outcome)
     }
 
     /// Does the same as [`Gateway::write`], or with a `range` as [`Gateway::write_in_range`], for a
@@ -99,16 +118,17 @@ impl Gateway {
         range: Option<RangeId>,
     ) -> Reply<'a, ApiResponse<kv::Outcome>> {
         let steps = || Steps::Operations(vec![request.operation.clone()]);
-        let timed = self.shared.meter.write(call, &request.keyspace);
-        let noted = self.shared.auditor.note(call, &request.keyspace, steps);
+        let measurement = self.shared.meter.write(call, &request.keyspace);
+        let audit = self.shared.auditor.prepare(call, &request.keyspace, steps);
         let kv = &self.services.kv;
         let distant = DistantLease::of(&request.keyspace, &request.operation);
         let write = kv.write_guarded(call, request, guard, range).boxed();
         match distant {
-            Some(distant) => {
-                kv.write_explained(call, distant, write).measured(timed).recorded(noted, ran)
-            }
-            None => write.measured(timed).recorded(noted, ran),
+            Some(distant) => kv
+                .write_explained(call, distant, write)
+                .with_metrics(measurement)
+                .with_audit(audit, write_outcome),
+            None => write.with_metrics(measurement).with_audit(audit, write_outcome),
         }
     }
 
@@ -118,12 +138,16 @@ impl Gateway {
         call: &'a Call,
         request: DeletePrefix,
     ) -> Reply<'a, ApiResponse<Deleted>> {
-        let timed = self.shared.meter.write(call, &request.keyspace);
-        let noted = self.shared.auditor.note(call, &request.keyspace, || {
+        let measurement = self.shared.meter.write(call, &request.keyspace);
+        let audit = self.shared.auditor.prepare(call, &request.keyspace, || {
             let Interval { start, end } = Interval::prefix(&request.prefix);
             Steps::Interval(Class::Write, "delete", start, end)
         });
-        self.services.kv.delete_prefix(call, request).measured(timed).recorded(noted, deleted)
+        self.services
+            .kv
+            .delete_prefix(call, request)
+            .with_metrics(measurement)
+            .with_audit(audit, deletion_outcome)
     }
 
     /// Carries out many writes; see [`crate::api::Kv::batch_write`].
@@ -136,13 +160,13 @@ impl Gateway {
             let operations = request.items.iter().map(|item| item.operation.clone());
             Steps::Operations(operations.collect())
         };
-        let timed = self.shared.meter.write(call, &request.keyspace);
-        let noted = self.shared.auditor.note(call, &request.keyspace, steps);
+        let measurement = self.shared.meter.write(call, &request.keyspace);
+        let audit = self.shared.auditor.prepare(call, &request.keyspace, steps);
         self.services
             .kv
             .batch_write_explained(call, request)
-            .measured(timed)
-            .recorded(noted, each_ran)
+            .with_metrics(measurement)
+            .with_audit(audit, batch_write_outcome)
     }
 
     /// Reads keys in order; see [`crate::api::Kv::scan`].
@@ -154,7 +178,7 @@ impl Gateway {
             };
             Steps::Interval(Class::Read, "scan", start, end)
         });
-        self.shared.auditor.recorded_items(call, audited, self.services.kv.pages(call, request))
+        self.shared.auditor.audit_stream(call, audited, self.services.kv.pages(call, request))
     }
 
     /// Follows changes; see [`crate::api::Kv::watch`].
@@ -171,7 +195,7 @@ impl Gateway {
             }
         });
         let items = self.services.watches.follow(call, request);
-        self.shared.auditor.recorded_items(call, audited, items)
+        self.shared.auditor.audit_stream(call, audited, items)
     }
 
     /// Returns the range that holds `key`, for a session that is opened there.
@@ -185,9 +209,9 @@ impl Gateway {
         keyspace: &str,
         key: &[u8],
     ) -> Result<RangeId, ApiError> {
-        let refused_from = self.shared.authorizer.refused_from(&call.identity);
+        let reject_not_before = self.shared.authorizer.reject_not_before(&call.identity);
         if let Err(error) = self.services.admission.check_access(call, keyspace).await {
-            return Err(self.shared.authorizer.refuse(error, refused_from).await);
+            return Err(self.shared.authorizer.delay_rejection(error, reject_not_before).await);
         }
         let locator = Locator::Position { keyspace, position: position(key) };
         self.services.router.current_range(call, locator).await
@@ -217,15 +241,16 @@ impl Gateway {
     /// compute the remaining TTL of what was read. The header's own clock stands still while
     /// nothing is written.
     ///
-    /// `told_ms` is the time that the range has reported; 0 if it is on a node of an earlier
+    /// `reported_ms` is the time that the range has reported; 0 if it is on a node of an earlier
     /// release. If the range is not hosted here, wall time is then used, although it may be ahead
     /// by the length of an outage.
-    pub fn range_time_ms(&self, header: &Header, told_ms: u64) -> u64 {
-        if told_ms > 0 {
-            return told_ms.max(header.clock_ms);
+    pub fn range_time_ms(&self, header: &Header, reported_ms: u64) -> u64 {
+        if reported_ms > 0 {
+            return reported_ms.max(header.clock_ms);
         }
         let wall = || millis(self.shared.parts.clock.wall());
-        let here = self.shared.topology.voter(header.range).map(|replica| replica.range_time_ms());
+        let here =
+            self.shared.topology.local_voter(header.range).map(|replica| replica.range_time_ms());
         here.unwrap_or_else(wall).max(header.clock_ms)
     }
 
@@ -264,9 +289,13 @@ impl types::Kv for Gateway {
         request: History,
     ) -> Reply<'a, ApiResponse<kv::Versions>> {
         let steps = || Steps::Keys(Class::Read, "history", vec![request.key.clone()]);
-        let timed = self.shared.meter.read(call, &request.keyspace);
-        let noted = self.shared.auditor.note(call, &request.keyspace, steps);
-        self.services.kv.history(call, request).measured(timed).recorded(noted, done_at)
+        let measurement = self.shared.meter.read(call, &request.keyspace);
+        let audit = self.shared.auditor.prepare(call, &request.keyspace, steps);
+        self.services
+            .kv
+            .history(call, request)
+            .with_metrics(measurement)
+            .with_audit(audit, outcome_at_revision)
     }
 
     fn write<'a>(&'a self, call: &'a Call, request: Write) -> Reply<'a, ApiResponse<kv::Outcome>> {
@@ -326,7 +355,7 @@ impl types::Kv for Gateway {
     }
 }
 
-/// The end of a deletion by prefix, for its record.
-fn deleted(answer: &ApiResponse<Deleted>) -> Ended<'_> {
-    done_if(answer, answer.value.count > 0)
+/// The audited outcome of a deletion by prefix.
+fn deletion_outcome(response: &ApiResponse<Deleted>) -> Ended<'_> {
+    outcome_if_changed(response, response.value.count > 0)
 }

@@ -62,7 +62,7 @@ use crate::topology::Topology;
 use crate::transactions::{BlockedParts, ConflictQueue, RunningAttempts, TxnService};
 use crate::types::{ApiError, Call, Header, Observer, Operation, ReadLevel};
 use crate::validation::Validator;
-use crate::watch::{Sharing, WatchService, serve_forwarded};
+use crate::watch::{SharedWatches, WatchService, serve_forwarded};
 
 /// The API of a node: implements the request traits of [`crate::api`]. Clones share their state.
 #[derive(Clone)]
@@ -98,7 +98,7 @@ pub(crate) struct Shared {
     /// Prepared transactions whose outcome this node cannot learn.
     blocked: BlockedParts,
     /// The event streams that watches with the same keyspace, keys and options share.
-    sharing: Arc<Sharing>,
+    sharing: Arc<SharedWatches>,
     /// One permit for each count of keys in progress.
     counts: Arc<Semaphore>,
     /// One permit for each backup page that is being read.
@@ -147,7 +147,7 @@ impl Gateway {
     /// task of the node calls this for every replica several times per second. It never wakes an
     /// idle range.
     pub fn tend_transactions(&self, replica: &Replica) {
-        self.services.kv.transactions.tend(replica);
+        self.services.kv.transactions.start_resolver_if_needed(replica);
     }
 
     /// Returns the prepared transactions whose outcome the leaders on this node cannot learn.
@@ -270,10 +270,10 @@ impl Gateway {
         describe: impl FnOnce() -> Steps,
     ) -> Result<(), ApiError> {
         let Shared { authorizer, auditor, .. } = &*self.shared;
-        let Err(mut error) = authorizer.permit(&call.identity, Access::Observe) else {
+        let Err(mut error) = authorizer.authorize(&call.identity, Access::Observe) else {
             return Ok(());
         };
-        let refused_from = authorizer.refused_from(&call.identity);
+        let reject_not_before = authorizer.reject_not_before(&call.identity);
         if let Some(keyspace) = keyspace {
             match Box::pin(self.services.admission.check_access(call, keyspace)).await {
                 Ok(()) => return Ok(()),
@@ -285,7 +285,7 @@ impl Gateway {
             auditor.audited(call, keyspace, describe),
             &Err::<(), _>(error.clone()),
         );
-        Err(authorizer.refuse(error, refused_from).await)
+        Err(authorizer.delay_rejection(error, reject_not_before).await)
     }
 
     /// Records in the audit log that a connection may not call `path`, and returns the error.
@@ -331,7 +331,7 @@ impl Gateway {
     /// Waits to reserve `bytes` for a response. Keep the result until the response has been sent.
     ///
     /// # Errors
-    /// As [`Gateway::answer_room`].
+    /// As [`Gateway::reserve_max_response`].
     pub fn hold_answer(
         &self,
         keyspace: &str,
@@ -341,7 +341,8 @@ impl Gateway {
         self.shared.memory.hold_answer(keyspace, bytes, deadline)
     }
 
-    /// As [`Gateway::hold_answer`], but without waiting, and only if half of the pool stays free.
+    /// As [`Gateway::reserve_response`], but without waiting, and only if half of the pool stays
+    /// free.
     pub fn hold_spare(&self, keyspace: &str, bytes: usize) -> Option<HeldReservation> {
         self.shared.memory.hold_spare(keyspace, bytes)
     }

@@ -96,7 +96,7 @@ impl Gateway {
             && self.roles().tenants().is_empty()
             && !self.shared.parts.map.peek().has_owners();
         who.tenant().is_none()
-            && (is_public || self.shared.authorizer.permit(who, Access::Observe).is_ok())
+            && (is_public || self.shared.authorizer.authorize(who, Access::Observe).is_ok())
     }
 
     /// Whether the metrics of a keyspace need credentials, because it has the data of a tenant.

@@ -190,10 +190,13 @@ fn a_node_vouches_for_nobody_whose_key_was_deleted() {
     with_key.users[0].keys.push(AuthKey { key, ..AuthKey::default() });
     let anna = Identity::ANONYMOUS.proven("anna".into(), Proof::Key("7".into()));
     gateway.shared.parts.roles.publish(Some(&with_key), 2);
-    assert_eq!(gateway.shared.authorizer.vouched(&anna), "anna");
+    assert_eq!(gateway.shared.authorizer.authenticated_name(&anna), "anna");
     gateway.shared.parts.roles.publish(Some(&AuthRecord { revision: 3, ..users() }), 3);
-    assert_eq!(gateway.shared.authorizer.vouched(&anna), "");
-    assert_eq!(gateway.shared.authorizer.vouched(&Identity::system()), Identity::system().name());
+    assert_eq!(gateway.shared.authorizer.authenticated_name(&anna), "");
+    assert_eq!(
+        gateway.shared.authorizer.authenticated_name(&Identity::system()),
+        Identity::system().name()
+    );
 }
 
 #[test]
@@ -201,15 +204,18 @@ fn a_node_that_has_only_heard_of_users_lets_in_nobody_but_root() {
     let roles = Arc::<Roles>::default();
     roles.publish(None, 1);
     let gateway = gateway_of(Arc::new(Alone), roles);
-    assert_eq!(gateway.shared.authorizer.permit(&Identity::ANONYMOUS, Access::Administer), Ok(()));
+    assert_eq!(
+        gateway.shared.authorizer.authorize(&Identity::ANONYMOUS, Access::Administer),
+        Ok(())
+    );
     let mut map = ClusterMap::new(ClusterId(7), Revision(2));
     map.has_users = true;
     gateway.shared.parts.map.publish(map);
     let refused =
-        gateway.shared.authorizer.permit(&Identity::ANONYMOUS, Access::Observe).unwrap_err();
+        gateway.shared.authorizer.authorize(&Identity::ANONYMOUS, Access::Observe).unwrap_err();
     assert_eq!(refused.info().code(), ErrorCode::NotReady);
     assert_eq!(
-        gateway.shared.authorizer.permit(&Identity::named(ROOT), Access::Administer),
+        gateway.shared.authorizer.authorize(&Identity::named(ROOT), Access::Administer),
         Ok(())
     );
 }

@@ -11,7 +11,7 @@
 //!
 //! Terms:
 //! * A key's *position* is its hash. If it contains a `{tag}` in braces, only the tag is hashed.
-//! * A [`Part`] is a range with its *span*, the interval of positions that it owns.
+//! * A [`RangeSpan`] is a range with its *span*, the interval of positions that it owns.
 //! * The *home* is the range of the transaction's first key.
 //! * A *point* is the revision and time at which a range was read.
 
@@ -27,16 +27,16 @@ use holdfast_wire::v1::ErrorCode;
 
 use super::KvService;
 use crate::merge::read_interval;
-use crate::query::{Query, ReadSpec, Reply, UnchangedQuery};
+use crate::query::{Query, QueryResult, ReadSpec, UnchangedQuery};
 use crate::router::fan_out;
-use crate::topology::{Locator, Part};
+use crate::topology::{Locator, RangeSpan};
 use crate::types::{ApiError, ApiResponse, Call, Header, Point};
 
 /// Maximum number of attempts.
 const ATTEMPTS_MAX: usize = 3;
 
 /// The keys that the compares and both branches of a transaction read.
-struct Reads<'a> {
+struct ReadSet<'a> {
     keyspace: &'a str,
     keys: kv::KeySet,
     /// The position of the first key on the hash ring.
@@ -50,7 +50,7 @@ struct Reads<'a> {
 #[derive(Default)]
 struct ConsistentView {
     /// Each range, with the header that has the revision and time at which it was read.
-    ranges: Vec<(Part, Header)>,
+    ranges: Vec<(RangeSpan, Header)>,
     /// The single keys that exist.
     entries: BTreeMap<Bytes, kv::Entry>,
 }
@@ -66,11 +66,11 @@ impl KvService {
     ) -> Result<Option<ApiResponse<kv::Outcome>>, ApiError> {
         // The client can request all ranges. In a keyspace that may split, that is always the case.
         let reads_all_ranges = txn.covers_all() || self.topology.may_split(keyspace);
-        let Some(reads) = Reads::of(keyspace, txn, reads_all_ranges) else { return Ok(None) };
+        let Some(reads) = ReadSet::of(keyspace, txn, reads_all_ranges) else { return Ok(None) };
         // Forwarding is allowed even if the client forbade it: the other ranges may be on any node.
         let call = &Call { direct: false, ..call.clone() };
         for attempt in 0..ATTEMPTS_MAX {
-            let result = match self.read_moment(call, &reads, attempt > 0).await {
+            let result = match self.read_consistent_view(call, &reads, attempt > 0).await {
                 Ok(Some(moment)) => self.run_at(call, &reads, txn, &moment).await,
                 Ok(None) => continue,
                 Err(error) => Err(error),
@@ -85,36 +85,37 @@ impl KvService {
         Ok(None)
     }
 
-    /// Runs both rounds. Returns `None` if the second one finds a change. With `is_admitted`, the
-    /// request has already passed the keyspace's rate limit.
-    async fn read_moment(
+    /// Runs both rounds. Returns `None` if the second one finds a change. With `passed_rate_limit`,
+    /// the request has already passed the keyspace's rate limit.
+    async fn read_consistent_view(
         &self,
         call: &Call,
-        reads: &Reads<'_>,
+        reads: &ReadSet<'_>,
         is_admitted: bool,
     ) -> Result<Option<ConsistentView>, ApiError> {
         let keyspace = reads.keyspace;
-        // The reads of all ranges share the size budget in `spec`. With `is_one_of_many`, a read
+        // The reads of all ranges share the size budget in `spec`. With `is_multi_range`, a read
         // waits for the transactions that hold locks on its keys when it begins, but not for later
         // ones.
-        let spec = &ReadSpec { is_one_of_many: true, ..ReadSpec::default() };
-        let read = |(part, keys): (Part, kv::KeySet)| async move {
+        let spec = &ReadSpec { is_multi_range: true, ..ReadSpec::default() };
+        let read = |(range_span, keys): (RangeSpan, kv::KeySet)| async move {
             // A simulation may pause the task here. In production, `stall_point` does nothing.
             stall_point("transaction reads").await;
             // Only the read of the home can be rejected by the rate limit.
-            let is_admitted = is_admitted || !part.span.contains(reads.home);
+            let is_admitted = is_admitted || !range_span.span.contains(reads.home);
             let spec = ReadSpec { is_admitted, ..spec.clone() };
             let query = Query::GetMany(keys.keys.clone());
-            let served = self.router.read(call, Locator::Part { keyspace, part }, &spec, &query);
-            (part, keys, served.await)
+            let served =
+                self.router.read(call, Locator::RangeSpan { keyspace, range_span }, &spec, &query);
+            (range_span, keys, served.await)
         };
-        let requests: Vec<_> = self.shares(reads)?.into_iter().map(read).collect();
+        let requests: Vec<_> = self.keys_by_range(reads)?.into_iter().map(read).collect();
         let (mut moment, mut checks) = (ConsistentView::default(), Vec::new());
-        for (part, keys, served) in fan_out(requests).await {
+        for (range_span, keys, served) in fan_out(requests).await {
             let served = served?;
-            checks.push((part, UnchangedQuery { since: served.point(), keys }));
-            moment.ranges.push((part, served.header));
-            let Reply::GetMany(found) = served.reply else {
+            checks.push((range_span, UnchangedQuery { since: served.point(), keys }));
+            moment.ranges.push((range_span, served.header));
+            let QueryResult::GetMany(found) = served.reply else {
                 return Err(ApiError::unexpected("transaction", &served.reply));
             };
             moment.entries.extend(found.into_iter().flatten().map(|one| (one.key.clone(), one)));
@@ -124,31 +125,33 @@ impl KvService {
     }
 
     /// Divides the keys by range, in ring order.
-    fn shares(&self, reads: &Reads<'_>) -> Result<Vec<(Part, kv::KeySet)>, ApiError> {
-        let parts = self.topology.ranges_at(reads.keyspace, None)?;
-        let index_of = |at: u64| parts.partition_point(|part| part.span.start <= at) - 1;
-        let mut shares: BTreeMap<usize, kv::KeySet> = BTreeMap::new();
+    fn keys_by_range(&self, reads: &ReadSet<'_>) -> Result<Vec<(RangeSpan, kv::KeySet)>, ApiError> {
+        let range_spans = self.topology.ranges_at(reads.keyspace, None)?;
+        let index_of =
+            |at: u64| range_spans.partition_point(|range_span| range_span.span.start <= at) - 1;
+        let mut keys_by_range: BTreeMap<usize, kv::KeySet> = BTreeMap::new();
         for key in &reads.keys.keys {
-            shares.entry(index_of(position(key))).or_default().keys.push(key.clone());
+            keys_by_range.entry(index_of(position(key))).or_default().keys.push(key.clone());
         }
         for interval @ (start, end) in &reads.keys.intervals {
             let only = reads.position_of(start, end).map(index_of);
-            for index in only.map_or(0..parts.len(), |only| only..only + 1) {
-                shares.entry(index).or_default().intervals.push(interval.clone());
+            for index in only.map_or(0..range_spans.len(), |only| only..only + 1) {
+                keys_by_range.entry(index).or_default().intervals.push(interval.clone());
             }
         }
-        Ok(shares.into_iter().map(|(index, keys)| (parts[index], keys)).collect())
+        Ok(keys_by_range.into_iter().map(|(index, keys)| (range_spans[index], keys)).collect())
     }
 
     /// Runs `txn` at `moment`. Returns `None` if its results reach their limit.
     async fn run_at(
         &self,
         call: &Call,
-        reads: &Reads<'_>,
+        reads: &ReadSet<'_>,
         txn: &Txn,
         moment: &ConsistentView,
     ) -> Result<Option<ApiResponse<kv::Outcome>>, ApiError> {
-        let home = moment.ranges.iter().find(|(part, _)| part.span.contains(reads.home));
+        let home =
+            moment.ranges.iter().find(|(range_span, _)| range_span.span.contains(reads.home));
         let Some(&(home, header)) = home else { return Ok(None) };
         let succeeded = txn.compares.iter().all(|one| one.holds(moment.entries.get(&one.key)));
         let (mut results, mut bytes) = (Vec::new(), 0);
@@ -177,7 +180,11 @@ impl KvService {
                 return Ok(None);
             }
         }
-        let points = moment.ranges.iter().map(|(part, header)| span_point(part, header)).collect();
+        let points = moment
+            .ranges
+            .iter()
+            .map(|(range_span, header)| span_point(range_span, header))
+            .collect();
         let outcome = kv::TxnOutcome {
             succeeded,
             revision: header.revision,
@@ -190,7 +197,7 @@ impl KvService {
     }
 }
 
-impl<'a> Reads<'a> {
+impl<'a> ReadSet<'a> {
     /// Returns `None` unless `txn` only compares single keys and reads.
     fn of(keyspace: &'a str, txn: &Txn, reads_all_ranges: bool) -> Option<Self> {
         let (mut keys, mut intervals) = (Vec::new(), Vec::new());
@@ -220,8 +227,8 @@ impl<'a> Reads<'a> {
 impl ConsistentView {
     /// Returns the point of the range at `position`, or of all ranges.
     fn points_at(&self, position: Option<u64>) -> Vec<(Span, Point)> {
-        let points = self.ranges.iter().map(|&(part, Header { revision, clock_ms, .. })| {
-            (part.span, Point { revision, clock_ms })
+        let points = self.ranges.iter().map(|&(range_span, Header { revision, clock_ms, .. })| {
+            (range_span.span, Point { revision, clock_ms })
         });
         points.filter(|(span, _)| position.is_none_or(|at| span.contains(at))).collect()
     }
@@ -233,11 +240,11 @@ fn limited(read: &RangeRead) -> RangeRead {
     RangeRead { limit: if read.limit == 0 { most } else { read.limit.min(most) }, ..read.clone() }
 }
 
-fn span_point(part: &Part, header: &Header) -> SpanPoint {
+fn span_point(range_span: &RangeSpan, header: &Header) -> SpanPoint {
     SpanPoint {
-        range: part.range.0,
-        span_start: part.span.start,
-        span_end: part.span.end,
+        range: range_span.range.0,
+        span_start: range_span.span.start,
+        span_end: range_span.span.end,
         revision: header.revision.0,
         clock_ms: header.clock_ms,
         ..SpanPoint::default()

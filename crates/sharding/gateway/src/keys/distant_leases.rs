@@ -21,7 +21,7 @@ use holdfast_runtime::Deadline;
 
 use super::KvService;
 use crate::auth::Identity;
-use crate::query::{Query, ReadSpec, Reply};
+use crate::query::{Query, QueryResult, ReadSpec};
 use crate::router::fan_out;
 use crate::topology::Locator;
 use crate::types::{ApiError, ApiResponse, BatchWrite, Call, ItemWritten};
@@ -118,7 +118,7 @@ impl KvService {
             let locator = Locator::Position { keyspace, position: id.position() };
             let query = Query::Lease { id, keys: false };
             let served = self.router.read(own, locator, &ReadSpec::default(), &query).await.ok()?;
-            let Reply::Lease(Some(lease)) = served.reply else { return None };
+            let QueryResult::Lease(Some(lease)) = served.reply else { return None };
             (lease.expires_at_ms > served.header.clock_ms).then_some(id)
         };
         let ids: BTreeSet<_> = distant.iter().flat_map(|(_, one)| &one.all).copied().collect();

@@ -34,7 +34,7 @@ impl KvService {
         if let Some(range) = range {
             self.admission.check_access(call, &keyspace).await?;
             self.authorizer.allow_operation(call, &keyspace, &operation)?;
-            if let Some(failed) = self.fails_outside(call, &keyspace, &key, range).await? {
+            if let Some(failed) = self.fail_if_in_other_range(call, &keyspace, &key, range).await? {
                 // If the lock is lost too, that is reported instead. This transaction checks only
                 // the guard.
                 let operation = Txn { compares: vec![guard], ..Txn::default() }.into();

@@ -5,7 +5,7 @@
 //! split has created continues the revisions of its parent, so conditions carry over to it.
 //!
 //! A range (shard) *continues* another if it is the same range, or may have been split off from it.
-//! A key's *position* is its hash, and a `part` is a range with the span of positions that it owns.
+//! A key's *position* is its hash, which determines its range.
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -13,7 +13,7 @@ use holdfast_model::{RangeId, position};
 
 use super::KvService;
 use crate::permissions::key_of;
-use crate::query::{Query, ReadSpec, Reply};
+use crate::query::{Query, QueryResult, ReadSpec};
 use crate::topology::Locator;
 use crate::types::{ApiError, ApiResponse, Call, Write};
 
@@ -29,27 +29,29 @@ impl KvService {
         let keyspace = keyspace.as_str();
         self.admission.check_access(call, keyspace).await?;
         self.authorizer.allow_operation(call, keyspace, &operation)?;
-        // Rejects features that not all nodes support yet, and per-key TTLs in an etcd keyspace.
-        self.topology.fits_kind(keyspace, &operation)?;
+        self.topology.check_operation_supported(keyspace, &operation)?;
         let key = key_of(&operation)?;
-        if let Some(failed) = self.fails_outside(call, keyspace, key, range).await? {
+        if let Some(failed) = self.fail_if_in_other_range(call, keyspace, key, range).await? {
             return Ok(failed);
         }
         let at = position(key);
         let continues = |now: RangeId| self.topology.continues(now, range);
-        let parts = self.topology.ranges_at(keyspace, Some(at))?;
-        let Some(part) = parts.into_iter().find(|part| continues(part.range)) else {
+        let range_spans = self.topology.ranges_at(keyspace, Some(at))?;
+        let Some(range_span) =
+            range_spans.into_iter().find(|range_span| continues(range_span.range))
+        else {
             let text = format!("range {} is not part of keyspace {keyspace:?}", range.0);
             return Err(ApiError::NotHere(text));
         };
-        let mut results = self.router.execute_in(call, keyspace, part, session, &operation).await;
+        let mut results =
+            self.router.execute_in(call, keyspace, range_span, session, &operation).await;
         let missing = || Err(ApiError::BadResult("a command returned no result".into()));
         let (header, value) = results.pop().unwrap_or_else(missing)?;
         Ok(ApiResponse { header, value })
     }
 
     /// Returns a failed condition if `key` is in a range that does not continue `range`.
-    pub(super) async fn fails_outside(
+    pub(super) async fn fail_if_in_other_range(
         &self,
         call: &Call,
         keyspace: &str,
@@ -68,8 +70,8 @@ impl KvService {
         let read = self.router.read(call, locator, &ReadSpec::default(), &query).await?;
         let current = match read.reply {
             _ if continues(read.header.range) => return Ok(None),
-            Reply::Get(entry) => entry,
-            Reply::GetMany(entries) => entries.into_iter().next().flatten(),
+            QueryResult::Get(entry) => entry,
+            QueryResult::GetMany(entries) => entries.into_iter().next().flatten(),
             other => return Err(ApiError::unexpected("get", &other)),
         };
         Ok(Some(ApiResponse {

@@ -7,9 +7,9 @@
 //! positions a read addresses, a `ReadSpec` has its options, and the router takes it to a replica.
 //! `held` is the reservation, which travels with the response.
 //!
-//! A `Call` has the caller's identity and the deadline, and `is_system` marks the cluster's own
-//! requests. `check_access` checks that the keyspace exists and that the caller may use it. A read
-//! with `is_admitted` has already passed the keyspace's rate limit.
+//! `is_system` marks the cluster's own requests. `check_access` checks that the keyspace exists and
+//! that the caller may use it. A read with `passed_rate_limit` has already passed the keyspace's
+//! rate limit.
 
 use futures_util::future::join_all;
 use holdfast_kv as kv;
@@ -21,7 +21,8 @@ use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
 use crate::memory::{ResponseBudget, ResponseReservation};
 use crate::query::{
-    Query, ReadResponse, ReadSpec, Reply, VersionsQuery, of_later_release, query_limit,
+    Query, QueryResult, ReadResponse, ReadSpec, VersionsQuery, explain_unsupported_query,
+    query_limit,
 };
 use crate::topology::Locator;
 use crate::types::{
@@ -43,7 +44,8 @@ impl KvService {
         self.authorizer.allow(call, Verb::Read, &request.keyspace, Keys::One(&request.key))?;
         let position = position(&request.key);
         let locator = Locator::Position { keyspace: &request.keyspace, position };
-        let mut spec = self.topology.spec(locator, &request.read, at_revision(request.revision));
+        let mut spec =
+            self.topology.read_spec(locator, &request.read, at_revision(request.revision));
         let query = Query::Get(request.key);
         // A follower read may be stale. In an etcd keyspace, as on an etcd member, it must still
         // return nothing older than this node has returned before.
@@ -60,8 +62,8 @@ impl KvService {
             let (header, now_ms) = (served.header, served.now_ms);
             let staleness = served.staleness;
             let entry = match served.reply {
-                Reply::Get(entry) => entry,
-                Reply::GetMany(entries) => entries.into_iter().next().flatten(),
+                QueryResult::Get(entry) => entry,
+                QueryResult::GetMany(entries) => entries.into_iter().next().flatten(),
                 other => return Err(ApiError::unexpected("get", &other)),
             };
             let bytes = entry.as_ref().map_or(0, kv::Entry::weight);
@@ -110,7 +112,7 @@ impl KvService {
             self.authorizer.allow(call, Verb::Read, keyspace, Keys::One(key))?;
             positions.push(position(key));
         }
-        self.topology.known_keyspace(keyspace)?;
+        self.topology.require_keyspace(keyspace)?;
         let mut reserved = None::<ResponseReservation>;
         // Reads at most twice: the reservation is large enough for any response.
         loop {
@@ -152,12 +154,12 @@ impl KvService {
             let points = || members.iter().map(|index| positions[*index]);
             let (low, high) = (points().min().unwrap_or(0), points().max().unwrap_or(0));
             // One range must own `low..=high`. It checks each key itself, so a split since the
-            // lookup need not fail the read (`is_planned: false`).
-            let locator = Locator::Together { keyspace, low, high, is_planned: false };
-            let spec = self.topology.spec_at_level(locator, read, level, None);
+            // lookup need not fail the read (`checks_epoch: false`).
+            let locator = Locator::PositionInterval { keyspace, low, high, checks_epoch: false };
+            let spec = self.topology.read_spec_at_level(locator, read, level, None);
             // Such a read waits only for the transactions that have locked its keys when it begins.
-            let is_one_of_many = members.len() < keys.len();
-            let spec = ReadSpec { size_budget: size_budget.clone(), is_one_of_many, ..spec };
+            let is_multi_range = members.len() < keys.len();
+            let spec = ReadSpec { size_budget: size_budget.clone(), is_multi_range, ..spec };
             let query = Query::GetMany(members.iter().map(|index| keys[*index].clone()).collect());
             async move {
                 let result = self.router.read(call, locator, &spec, &query).await;
@@ -177,7 +179,7 @@ impl KvService {
                     open.extend(members);
                     continue;
                 }
-                for (slot, found) in members.iter().zip(found_of(result, members.len())) {
+                for (slot, found) in members.iter().zip(results_by_key(result, members.len())) {
                     results[*slot] = Some(found);
                 }
             }
@@ -199,13 +201,13 @@ impl KvService {
         check_options(&read)?;
         self.authorizer.allow(call, Verb::Read, &keyspace, Keys::One(&key))?;
         let locator = Locator::Position { keyspace: &keyspace, position: position(&key) };
-        let spec = self.topology.spec(locator, &read, None);
+        let spec = self.topology.read_spec(locator, &read, None);
         let query = Query::Versions(VersionsQuery { key, limit: query_limit(limit) });
         let served = self.router.read(call, locator, &spec, &query).await;
-        let served =
-            served.map_err(|error| of_later_release("reading the history of a key", error))?;
+        let served = served
+            .map_err(|error| explain_unsupported_query("reading the history of a key", error))?;
         match served.reply {
-            Reply::Versions(value) => {
+            QueryResult::Versions(value) => {
                 // The clock of a read point stands still while nothing is written.
                 let clock_ms = served.now_ms.max(served.header.clock_ms);
                 Ok(ApiResponse { header: Header { clock_ms, ..served.header }, value })
@@ -221,14 +223,14 @@ fn at_revision(revision: Revision) -> Option<Point> {
 }
 
 /// Splits the response of a range into one result per key.
-fn found_of(result: Result<ReadResponse, ApiError>, count: usize) -> Vec<ItemFound> {
+fn results_by_key(result: Result<ReadResponse, ApiError>, count: usize) -> Vec<ItemFound> {
     let served = match result {
         Ok(served) => served,
         Err(error) => return vec![Err(error); count],
     };
     let (now_ms, staleness) = (served.now_ms, served.staleness);
     match served.reply {
-        Reply::GetMany(entries) if entries.len() == count => {
+        QueryResult::GetMany(entries) if entries.len() == count => {
             let found = |entry| Ok(GetResult { entry, now_ms, staleness, held: None });
             entries.into_iter().map(found).collect()
         }

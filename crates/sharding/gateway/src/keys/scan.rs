@@ -11,8 +11,7 @@
 //!
 //! `timer` records latencies and slow requests, and `meter` the metrics of each keyspace.
 //! `admission` checks that a keyspace or range exists and that the caller may use it, and
-//! `authorizer` checks the permissions for keys. A `Call` is the caller's identity and deadline,
-//! and a `Source` is the router and timer with which a merge reads.
+//! `authorizer` checks the permissions for keys.
 
 use std::sync::Arc;
 
@@ -28,8 +27,8 @@ use super::KvService;
 use super::snapshot::check_level;
 use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
-use crate::merge::{Cursor, Filling, Folding, Merge, Source, beyond};
-use crate::meter::Measured;
+use crate::merge::{Cursor, Folding, MergingScan, PageBuilder, ScanContext, skip_past_prefix};
+use crate::meter::WithMetrics;
 use crate::timing::Outcome;
 use crate::token::{Kind, SpanPosition, Token, WatchPosition, fingerprint};
 use crate::topology::position_of_prefix;
@@ -44,17 +43,17 @@ impl KvService {
         let service = self.clone();
         let call = call.clone();
         let time = call.deadline.remaining();
-        let begin = Stage::Begin(Box::new(request));
+        let begin = ScanState::Begin(Box::new(request));
         let name = ("page of a scan", stages::trace_id());
-        stream::unfold(begin, move |stage| {
+        stream::unfold(begin, move |state| {
             let service = service.clone();
             let mut call = call.clone();
             async move {
                 call.deadline = Deadline::after(time);
-                let outcome = |next: &Option<(Result<ScanPage, ApiError>, Stage)>| {
+                let outcome = |next: &Option<(Result<ScanPage, ApiError>, ScanState)>| {
                     next.as_ref().map_or(Outcome::Grpc(Code::Ok), |(page, _)| Outcome::of(page))
                 };
-                service.timer.step(name, service.next_page(&call, stage), outcome).await
+                service.timer.step(name, service.next_page(&call, state), outcome).await
             }
         })
         .boxed()
@@ -64,47 +63,47 @@ impl KvService {
     async fn next_page(
         self: &Arc<Self>,
         call: &Call,
-        stage: Stage,
-    ) -> Option<(Result<ScanPage, ApiError>, Stage)> {
+        state: ScanState,
+    ) -> Option<(Result<ScanPage, ApiError>, ScanState)> {
         let started = self.timer.now();
-        let timed = self.meter.read(call, stage.keyspace()?);
-        let mut scan = match stage {
-            Stage::Begin(request) => match Paging::begin(self, call, *request).await {
+        let measurement = self.meter.read(call, state.keyspace()?);
+        let mut scan = match state {
+            ScanState::Begin(request) => match RunningScan::begin(self, call, *request).await {
                 Ok(scan) => scan,
                 Err(error) => {
                     self.timer.finished(Operation::Scan, None, Some(&error), started);
-                    if let Some(timed) = timed {
-                        timed.finish(Some(&error));
+                    if let Some(measurement) = measurement {
+                        measurement.finish(Some(&error));
                     }
-                    return Some((Err(error), Stage::End));
+                    return Some((Err(error), ScanState::End));
                 }
             },
-            Stage::Running(scan) => *scan,
-            Stage::End => return None,
+            ScanState::Running(scan) => *scan,
+            ScanState::End => return None,
         };
         let level = Some(scan.request.read.level);
-        let page = scan.page(self, call).measured(timed).await;
+        let page = scan.page(self, call).with_metrics(measurement).await;
         self.timer.finished(Operation::Scan, level, page.as_ref().err(), started);
         match page {
-            Ok(page) if scan.merge.is_over() => Some((Ok(page), Stage::End)),
-            Ok(page) => Some((Ok(page), Stage::Running(Box::new(scan)))),
-            Err(error) => Some((Err(error), Stage::End)),
+            Ok(page) if scan.merge.is_finished() => Some((Ok(page), ScanState::End)),
+            Ok(page) => Some((Ok(page), ScanState::Running(Box::new(scan)))),
+            Err(error) => Some((Err(error), ScanState::End)),
         }
     }
 
-    pub(super) fn source(&self) -> Source<'_> {
-        Source { router: &self.router, timer: Some(&self.timer) }
+    pub(super) fn scan_context(&self) -> ScanContext<'_> {
+        ScanContext { router: &self.router, timer: Some(&self.timer) }
     }
 }
 
 /// The state of a scan's stream between two pages.
-enum Stage {
+enum ScanState {
     Begin(Box<Scan>),
-    Running(Box<Paging>),
+    Running(Box<RunningScan>),
     End,
 }
 
-impl Stage {
+impl ScanState {
     /// The keyspace of the next page, if there is one.
     fn keyspace(&self) -> Option<&str> {
         match self {
@@ -116,10 +115,10 @@ impl Stage {
 }
 
 /// A scan in progress.
-struct Paging {
+struct RunningScan {
     request: Scan,
     interval: Interval,
-    merge: Merge,
+    merge: MergingScan,
     /// A hash of the request, which ties resume tokens to it.
     fingerprint: u64,
     /// Whether tokens use their second, shorter format.
@@ -129,7 +128,7 @@ struct Paging {
     last_key: Option<Bytes>,
 }
 
-impl Paging {
+impl RunningScan {
     async fn begin(service: &KvService, call: &Call, mut request: Scan) -> Result<Self, ApiError> {
         service.admission.check_access(call, &request.keyspace).await?;
         check_options(&request.read)?;
@@ -151,21 +150,31 @@ impl Paging {
         // Only the `{tag}` of a key is hashed. If the prefix contains a whole one, all its keys
         // hash to `at`, and one range has them.
         let (keyspace, at) = (&request.keyspace, position_of_prefix(&request.prefix));
-        let ranges = service.router.plan(call, keyspace, request.range, at, token.as_ref()).await?;
+        let ranges =
+            service.router.plan_ranges(call, keyspace, request.range, at, token.as_ref()).await?;
         // With a delimiter, keys with a common prefix are listed as one entry, like a directory.
         let folding = Folding::new(&request.prefix, request.delimiter.clone());
         let (cursors, last_key) = match token {
-            None => (ranges.iter().map(|part| Cursor::new(*part, None, &interval)).collect(), None),
+            None => (
+                ranges.iter().map(|range_span| Cursor::new(*range_span, None, &interval)).collect(),
+                None,
+            ),
             Some(token) => {
-                let mut rest = after(&interval, token.last_key.as_ref(), request.reverse);
-                if let Some(folder) = token.last_key.as_ref().and_then(|key| folding.folder(key)) {
-                    rest = beyond(&rest, &folder, request.reverse);
+                let mut rest = interval_after(&interval, token.last_key.as_ref(), request.reverse);
+                if let Some(common_prefix) =
+                    token.last_key.as_ref().and_then(|key| folding.common_prefix(key))
+                {
+                    rest = skip_past_prefix(&rest, &common_prefix, request.reverse);
                 }
                 (Cursor::resumed(&ranges, &rest, &token), token.last_key)
             }
         };
         Ok(Self {
-            merge: Merge::new(&request, cursors, service.validator.limits.scan_page_bytes_max),
+            merge: MergingScan::new(
+                &request,
+                cursors,
+                service.validator.limits.scan_page_bytes_max,
+            ),
             has_compact_tokens: service.topology.has_compact_tokens(&request.keyspace),
             request,
             interval,
@@ -182,19 +191,22 @@ impl Paging {
         let page = match is_new && request.snapshot {
             // In a box, so that the state of other scans stays small.
             true => Box::pin(service.begin_snapshot(call, request, interval, merge)).await?,
-            false => merge.fill(call, service.source(), false).await?,
+            false => merge.fill(call, service.scan_context(), false).await?,
         };
         if let Some(last) = page.last() {
             self.last_key = Some(last);
         }
         let listed: &[Cursor] = if is_first { &self.merge.cursors } else { &[] };
-        let Filling { entries, prefixes, .. } = page;
+        let PageBuilder { entries, prefixes, .. } = page;
         Ok(ScanPage {
             header: self.merge.header.unwrap_or_else(|| service.topology.plain_header()),
             entries,
             prefixes,
             resume_token: self.token(),
-            points: listed.iter().map(|c| (c.part.range, c.pinned.unwrap_or_default())).collect(),
+            points: listed
+                .iter()
+                .map(|c| (c.range_span.range, c.pinned.unwrap_or_default()))
+                .collect(),
             now_ms: listed.iter().map(|cursor| cursor.now_ms(service.timer.now())).collect(),
             staleness: self.merge.staleness,
             watch_token: if is_new { self.watch_token(service)? } else { Bytes::new() },
@@ -212,10 +224,10 @@ impl Paging {
             return Ok(Bytes::new());
         };
         let reached =
-            |cursor: &Cursor| (cursor.part.span, cursor.pinned.unwrap_or_default().revision);
-        let fingerprint = fingerprint_of_prefix(first.part.keyspace, prefix, *range);
+            |cursor: &Cursor| (cursor.range_span.span, cursor.pinned.unwrap_or_default().revision);
+        let fingerprint = fingerprint_of_prefix(first.range_span.keyspace, prefix, *range);
         let position = WatchPosition {
-            fingerprint: service.topology.issued(fingerprint),
+            fingerprint: service.topology.bind_to_cluster(fingerprint),
             reached: cursors.iter().map(reached).collect(),
             may_split: self.has_compact_tokens,
         };
@@ -227,7 +239,7 @@ impl Paging {
         let open = self.merge.cursors.iter().filter(|cursor| !cursor.is_done());
         let seen: Vec<SpanPosition> = open
             .map(|cursor| SpanPosition {
-                span: cursor.part.span,
+                span: cursor.range_span.span,
                 point: cursor.pinned.unwrap_or_default(),
             })
             .collect();
@@ -268,7 +280,8 @@ fn token_of(
 ) -> Result<(u64, Option<Token>), ApiError> {
     let of = |keyspace| fingerprint_of(keyspace, request, interval);
     let token = (Kind::Scan, &request.resume_token);
-    let (fingerprint, token) = service.topology.resumed(&request.keyspace, token, of)?;
+    let (fingerprint, token) =
+        service.topology.decode_resume_token(&request.keyspace, token, of)?;
     Ok((fingerprint, token.map(|token| token.within(interval)).transpose()?))
 }
 
@@ -284,7 +297,7 @@ fn fingerprint_of(keyspace: KeyspaceId, request: &Scan, interval: &Interval) -> 
 }
 
 /// The rest of an interval after everything up to `last` has been delivered.
-fn after(interval: &Interval, last: Option<&Bytes>, reverse: bool) -> Interval {
+fn interval_after(interval: &Interval, last: Option<&Bytes>, reverse: bool) -> Interval {
     match last {
         None => interval.clone(),
         Some(last) if reverse => Interval { start: interval.start.clone(), end: last.clone() },
@@ -305,13 +318,13 @@ mod tests {
     use crate::merge::CHUNK_BYTES_MIN;
     use crate::testing::{Elsewhere, call, gateway_beside};
 
-    /// Returns 30 folders with 20 keys each.
+    /// Returns 30 common prefixes with 20 keys each.
     fn stored(value: &Bytes) -> BTreeMap<Bytes, Bytes> {
         let key = |number: usize| Bytes::from(format!("{:02}/{:02}", number / 20, number % 20));
         (0..30 * 20).map(|number| (key(number), value.clone())).collect()
     }
 
-    /// Lists all folders; returns the number of folders and of pages.
+    /// Lists all common prefixes; returns their number and that of the pages.
     async fn list(elsewhere: &Arc<Elsewhere>) -> (usize, usize) {
         let gateway = gateway_beside(elsewhere.clone(), 1);
         let (mut folders, mut pages, mut resume_token) = (0, 0, Bytes::new());

@@ -14,10 +14,10 @@
 //! A transaction that committed before that moment cannot be missed. In each range it has either
 //! written its keys, or still holds locks on them, for which round 2 waits.
 //!
-//! A `Merge` combines one `Cursor` per range in key order. A cursor's `part` is its range with the
-//! interval of key hashes (*span*) that it owns, and `pinned` is its read point. `Merge::pin` is
-//! round 1, and `Merge::fill` returns a page of results (a `Filling`). Their last argument,
-//! `is_admitted`, means that the request has passed its rate limit and is not rejected again.
+//! A `MergingScan` combines one `Cursor` per range in key order, and a cursor's `pinned` is its
+//! read point. `MergingScan::pin` is round 1, and `MergingScan::fill` returns a page of results.
+//! Their last argument, `passed_rate_limit`, means that the request has passed its rate limit and
+//! is not rejected again.
 
 use holdfast_access::Interval;
 use holdfast_env::{defect, sometimes};
@@ -26,10 +26,10 @@ use holdfast_model::{KeyspaceId, Revision, Span};
 use holdfast_runtime::stall_point;
 
 use super::KvService;
-use crate::merge::{Cursor, Filling, Merge, replaced};
-use crate::query::{Query, ReadSpec, Reply, UnchangedQuery};
+use crate::merge::{Cursor, MergingScan, PageBuilder, replaced};
+use crate::query::{Query, QueryResult, ReadSpec, UnchangedQuery};
 use crate::router::fan_out;
-use crate::topology::{Locator, Part};
+use crate::topology::{Locator, RangeSpan};
 use crate::transactions::TRANSACTIONS_VERSION;
 use crate::types::{ApiError, Call, Point, ReadLevel, Scan, TxnEvent, level_name};
 
@@ -56,17 +56,17 @@ impl KvService {
         call: &Call,
         request: &Scan,
         interval: &Interval,
-        merge: &mut Merge,
-    ) -> Result<Filling, ApiError> {
+        merge: &mut MergingScan,
+    ) -> Result<PageBuilder, ApiError> {
         let mut attempts = 0;
         loop {
             // Cursors that are pinned in advance come from a cut, and need no second round.
             let is_cut = merge.cursors.iter().all(|cursor| cursor.pinned.is_some());
             let page = async {
                 // The replicas check permissions and rates here, before the scan can cause a cut.
-                merge.pin(call, self.source(), attempts > 0).await?;
+                merge.pin(call, self.scan_context(), attempts > 0).await?;
                 match is_cut || self.is_one_moment(call, request, interval, merge).await? {
-                    true => merge.fill(call, self.source(), true).await.map(Some),
+                    true => merge.fill(call, self.scan_context(), true).await.map(Some),
                     false => Ok(None),
                 }
             };
@@ -78,12 +78,12 @@ impl KvService {
             }
             attempts += 1;
             // The entries of the failed attempt are released before the wait for a cut.
-            let unread = |cursor: Cursor| Cursor::new(cursor.part, None, interval);
+            let unread = |cursor: Cursor| Cursor::new(cursor.range_span, None, interval);
             let mut cursors: Vec<_> = merge.cursors.drain(..).map(unread).collect();
             if attempts >= ATTEMPTS_WITHOUT_CUT {
                 cursors = self.at_cut(call, &request.keyspace, interval, &cursors).await?;
             }
-            *merge = Merge::new(request, cursors, self.validator.limits.scan_page_bytes_max);
+            *merge = MergingScan::new(request, cursors, self.validator.limits.scan_page_bytes_max);
         }
     }
 
@@ -93,7 +93,7 @@ impl KvService {
         call: &Call,
         request: &Scan,
         interval: &Interval,
-        merge: &Merge,
+        merge: &MergingScan,
     ) -> Result<bool, ApiError> {
         if merge.cursors.len() == 1 {
             return Ok(true);
@@ -107,7 +107,7 @@ impl KvService {
         let intervals = vec![(interval.start.clone(), interval.end.clone())];
         let keys = kv::KeySet { keys: Vec::new(), intervals };
         let read = |cursor: &Cursor| {
-            Some((cursor.part, UnchangedQuery { since: cursor.pinned?, keys: keys.clone() }))
+            Some((cursor.range_span, UnchangedQuery { since: cursor.pinned?, keys: keys.clone() }))
         };
         let reads = merge.cursors.iter().filter_map(read).collect();
         self.confirm(call, &request.keyspace, reads).await
@@ -118,24 +118,26 @@ impl KvService {
         &self,
         call: &Call,
         keyspace: &str,
-        mut reads: Vec<(Part, UnchangedQuery)>,
+        mut reads: Vec<(RangeSpan, UnchangedQuery)>,
     ) -> Result<bool, ApiError> {
         // Seeded bug, enabled only by tests: the second round checks only one range.
         if defect!(READ_CHECKS_ONE_RANGE) {
             reads.truncate(1);
         }
-        let spec = &ReadSpec { is_admitted: true, is_one_of_many: true, ..ReadSpec::default() };
-        let ask = |(part, query)| async move {
+        let spec = &ReadSpec { is_admitted: true, is_multi_range: true, ..ReadSpec::default() };
+        let ask = |(range_span, query)| async move {
             // A simulation may pause the task here. In production, `stall_point` does nothing.
             stall_point("transaction reads").await;
             let query = Query::Unchanged(Box::new(query));
-            self.router.read_for_scan(call, Locator::Part { keyspace, part }, spec, &query).await
+            self.router
+                .read_for_scan(call, Locator::RangeSpan { keyspace, range_span }, spec, &query)
+                .await
         };
         let requests: Vec<_> = reads.into_iter().map(ask).collect();
         let mut is_confirmed = true;
         for response in fan_out(requests).await {
             is_confirmed &= match response {
-                Ok(served) => served.reply == Reply::Unchanged(true),
+                Ok(served) => served.reply == QueryResult::Unchanged(true),
                 Err(error) if error.is_split() => false,
                 Err(error) => return Err(error),
             };
@@ -158,7 +160,7 @@ impl KvService {
         unread: &[Cursor],
     ) -> Result<Vec<Cursor>, ApiError> {
         let (first, last) = match unread {
-            [first, .., last] => (first.part, last.part),
+            [first, .., last] => (first.range_span, last.range_span),
             _ => return Ok(unread.to_vec()),
         };
         self.observer.transaction(TxnEvent::SnapshotCut);

@@ -11,7 +11,7 @@ use holdfast_kv::command::Txn;
 
 use super::KvService;
 use crate::topology::Locator;
-use crate::transactions::{Extent, TRANSACTIONS_VERSION, check_flat};
+use crate::transactions::{RingExtent, TRANSACTIONS_VERSION, check_flat};
 use crate::types::{ApiError, ApiResponse, Call, SessionTag};
 
 impl KvService {
@@ -34,11 +34,12 @@ impl KvService {
         // the keys must also lie in the same eighth of the ring, as if there were already eight
         // ranges. Otherwise it could work only while the keyspace is small.
         if self.topology.local.version() < TRANSACTIONS_VERSION {
-            return Box::pin(self.transactions.run_in_eighth(call, keyspace, txn, session)).await;
+            return Box::pin(self.transactions.run_in_single_range(call, keyspace, txn, session))
+                .await;
         }
         // The `extent` is the arc of the ring that holds all keys. The transaction is first sent as
         // if one range owned all of it.
-        let extent = Extent::of(txn, || covers_all || self.topology.may_split(keyspace))?;
+        let extent = RingExtent::of(txn, || covers_all || self.topology.may_split(keyspace))?;
         // Routing to that arc fails with a split error if it lies in several ranges.
         let locator = extent.together(keyspace);
         let is_apart = || self.topology.resolve(locator).is_err_and(|error| error.is_split());
@@ -69,7 +70,7 @@ impl KvService {
             if call.direct {
                 let target =
                     self.topology.resolve(Locator::Position { keyspace, position: home })?;
-                self.transactions.term_of(&self.topology.hosted(target.range)?)?;
+                self.transactions.term_of(&self.topology.require_local_voter(target.range)?)?;
             }
             if let Some(response) = Box::pin(self.read_atomically(call, keyspace, txn)).await? {
                 return Ok(response);

@@ -9,8 +9,8 @@
 //! continues with the third range. If the ranges have only few keys, all delete concurrently
 //! (`fan_out`).
 //!
-//! A `Locator` tells the router which range to use, and a `Part` is a range with the positions that
-//! it owned at the lookup. A *session* is a client's ID and sequence numbers, by which a range
+//! A `Locator` tells the router which range to use, and a `RangeSpan` is a range with the positions
+//! that it owned at the lookup. A *session* is a client's ID and sequence numbers, by which a range
 //! recognizes a retried write.
 //!
 //! In `KvService`, `admission` checks that the caller may use the keyspace, `authorizer` checks its
@@ -33,10 +33,10 @@ use crate::limits::at_most;
 use crate::memory::{ResponseBudget, too_large};
 use crate::permissions::key_of;
 use crate::query::{
-    ItemResult, Query, ReadResponse, ReadSpec, Reply, ScanQuery, query_limit, with_revision,
+    ItemResult, Query, QueryResult, ReadResponse, ReadSpec, ScanQuery, query_limit, with_revision,
 };
 use crate::router::fan_out;
-use crate::topology::{Locator, Part};
+use crate::topology::{Locator, RangeSpan};
 use crate::types::{
     ApiError, ApiResponse, BatchWrite, Call, DeletePrefix, Deleted, Header, ItemWritten, Point,
     ReadLevel, Write,
@@ -68,7 +68,7 @@ impl KvService {
         self.authorizer.allow_operation(call, &keyspace, &operation)?;
         // Rejects features that the cluster is too old for, and per-key TTLs in a keyspace of the
         // etcd API, where they would leave gaps in the revisions.
-        self.topology.fits_kind(&keyspace, &operation)?;
+        self.topology.check_operation_supported(&keyspace, &operation)?;
         let locator = match &operation {
             // In a box, so that the state of a put stays small.
             kv::Operation::Txn(txn) => {
@@ -104,11 +104,14 @@ impl KvService {
             return_previous: false,
         };
         let delete = kv::Operation::from(delete);
-        let one = |range: &Part| self.router.execute_in(call, &keyspace, *range, session, &delete);
-        let Some((first, rest)) = ranges.split_first() else { return self.sum_up(0, Vec::new()) };
+        let one =
+            |range: &RangeSpan| self.router.execute_in(call, &keyspace, *range, session, &delete);
+        let Some((first, rest)) = ranges.split_first() else {
+            return self.combine_deletions(0, Vec::new());
+        };
         let mut responses = one(first).await;
         // The first range may be empty because this request continues an earlier one.
-        let has_few = removed(&responses) < FEW_KEYS as u64
+        let has_few = deleted_count(&responses) < FEW_KEYS as u64
             && match rest.last() {
                 Some(last) => self.has_few_keys(call, &keyspace, *last, &interval).await,
                 None => true,
@@ -116,10 +119,10 @@ impl KvService {
         if has_few {
             let deletions: Vec<_> = rest.iter().map(one).collect();
             responses.extend(fan_out(deletions).await.into_iter().flatten());
-            return self.sum_up(0, responses);
+            return self.combine_deletions(0, responses);
         }
         let mut next = 0;
-        if removed(&responses) < FEW_KEYS as u64 {
+        if deleted_count(&responses) < FEW_KEYS as u64 {
             // Earlier requests have emptied the ranges in this order, and the last one is not
             // empty. A binary search finds the first range that still has many keys.
             let mut end = rest.len().saturating_sub(1);
@@ -137,7 +140,7 @@ impl KvService {
         // Keys are spread by hash, so the other ranges hold about as many. Deleting in all at once
         // would keep the whole keyspace busy until the last of them is done.
         for range in &rest[next..] {
-            if removed(&responses) >= RANGE_DELETE_KEYS_MAX as u64
+            if deleted_count(&responses) >= RANGE_DELETE_KEYS_MAX as u64
                 || responses.iter().any(Result::is_err)
             {
                 break;
@@ -145,7 +148,7 @@ impl KvService {
             responses.extend(one(range).await);
             next += 1;
         }
-        self.sum_up(rest.len() - next, responses)
+        self.combine_deletions(rest.len() - next, responses)
     }
 
     /// Whether a range has only few keys of an interval; also true if it does not respond soon.
@@ -153,7 +156,7 @@ impl KvService {
         &self,
         call: &Call,
         keyspace: &str,
-        part: Part,
+        range_span: RangeSpan,
         interval: &Interval,
     ) -> bool {
         let query = Query::Scan(ScanQuery {
@@ -169,13 +172,19 @@ impl KvService {
         let spec = ReadSpec { level: ReadLevel::Lease, is_admitted: true, ..ReadSpec::default() };
         let deadline = call.deadline.min(Deadline::after(FEW_KEYS_WAIT));
         let soon = Call { deadline, ..call.clone() };
-        let read = self.router.read(&soon, Locator::Part { keyspace, part }, &spec, &query).await;
-        !matches!(read, Ok(ReadResponse { reply: Reply::Page(page), .. }) if page.resume.is_some())
+        let read = self
+            .router
+            .read(&soon, Locator::RangeSpan { keyspace, range_span }, &spec, &query)
+            .await;
+        !matches!(
+            read,
+            Ok(ReadResponse { reply: QueryResult::Page(page), .. }) if page.resume.is_some()
+        )
     }
 
     /// Combines the responses of ranges: their sum, or the most serious error. `left` further
     /// ranges have not been contacted yet.
-    fn sum_up(
+    fn combine_deletions(
         &self,
         left: usize,
         responses: Vec<Result<(Header, kv::Outcome), ApiError>>,
@@ -231,7 +240,7 @@ impl KvService {
         let mut positions = Vec::with_capacity(items.len());
         for item in &items {
             self.authorizer.allow_operation(call, &keyspace, &item.operation)?;
-            self.topology.fits_kind(&keyspace, &item.operation)?;
+            self.topology.check_operation_supported(&keyspace, &item.operation)?;
             positions.push(position(key_of(&item.operation)?));
         }
         let items: Vec<kv::Item> = items
@@ -240,7 +249,7 @@ impl KvService {
             .collect();
         // Checked as a whole first: a batch that breaks a limit anywhere changes nothing.
         let whole = self.validator.command(call, session, items)?;
-        self.topology.known_keyspace(&keyspace)?;
+        self.topology.require_keyspace(&keyspace)?;
         let value = self.write_groups(call, &keyspace, whole, &positions).await;
         // If all items are in one range, the header has it and its leader, as for a single write.
         let mut headers = value.iter().flatten().map(|item| item.header);
@@ -310,13 +319,14 @@ impl KvService {
         let locator = Locator::Position { keyspace, position: first };
         let outcomes = match self.router.execute(call, locator, command).await {
             Ok(mut proposed) if proposed.items.len() == members.len() => {
-                self.router.allow_retry_of_overtaken(&mut proposed);
+                self.router.mark_expired_items_retryable(&mut proposed);
                 let header = proposed.header;
                 let response = |value: kv::Outcome| ApiResponse {
                     header: with_revision(header, &value),
                     value,
                 };
-                let returned = proposed.items.into_iter().map(|item| fitting(size_budget, item));
+                let returned =
+                    proposed.items.into_iter().map(|item| fit_into_response(size_budget, item));
                 returned.map(|item| item.map(response)).collect()
             }
             Ok(proposed) => {
@@ -342,7 +352,7 @@ fn may_return_entry(item: &kv::Item) -> bool {
 
 /// Omits an entry that no longer fits into the response of a batch. Each range does the same for
 /// its own items, but a short batch may return long values from all of them.
-fn fitting(size_budget: &ResponseBudget, item: ItemResult) -> ItemResult {
+fn fit_into_response(size_budget: &ResponseBudget, item: ItemResult) -> ItemResult {
     let returned = match &item {
         Ok(kv::Outcome::Applied(mutation)) => mutation.previous.as_ref(),
         Ok(kv::Outcome::ConditionFailed { current }) => current.as_ref(),
@@ -364,7 +374,7 @@ fn fitting(size_budget: &ResponseBudget, item: ItemResult) -> ItemResult {
 }
 
 /// The number of keys that the ranges have removed.
-fn removed(responses: &[Result<(Header, kv::Outcome), ApiError>]) -> u64 {
+fn deleted_count(responses: &[Result<(Header, kv::Outcome), ApiError>]) -> u64 {
     let count = |response: &Result<(Header, kv::Outcome), ApiError>| match response {
         Ok((_, kv::Outcome::Applied(mutation))) => mutation.count,
         _ => 0,
@@ -481,12 +491,12 @@ mod tests {
             Ok(kv::Outcome::Applied(kv::Mutation { previous, count: 1, ..<_>::default() }))
         };
         let size_budget = ResponseBudget::default();
-        assert_eq!(fitting(&size_budget, replaced(entry())), replaced(entry()));
-        assert_eq!(fitting(&size_budget, replaced(entry())), replaced(None));
+        assert_eq!(fit_into_response(&size_budget, replaced(entry())), replaced(entry()));
+        assert_eq!(fit_into_response(&size_budget, replaced(entry())), replaced(None));
         let kept = Ok(kv::Outcome::ConditionFailed { current: entry() });
-        assert!(matches!(fitting(&size_budget, kept), Err(ApiError::TooLarge { .. })));
+        assert!(matches!(fit_into_response(&size_budget, kept), Err(ApiError::TooLarge { .. })));
         let missing = Ok(kv::Outcome::ConditionFailed { current: None });
-        assert_eq!(fitting(&size_budget, missing.clone()), missing);
+        assert_eq!(fit_into_response(&size_budget, missing.clone()), missing);
     }
 
     #[tokio::test(start_paused = true)]
@@ -496,7 +506,7 @@ mod tests {
         let elsewhere = Elsewhere { entries, admits: Some(0), ..Elsewhere::default() };
         let gateway = gateway_beside(Arc::new(elsewhere), 1);
         let all = Interval::default();
-        let part = gateway.shared.topology.ranges_at("default", None).unwrap()[0];
-        assert!(!gateway.services.kv.has_few_keys(&call(), "default", part, &all).await);
+        let range_span = gateway.shared.topology.ranges_at("default", None).unwrap()[0];
+        assert!(!gateway.services.kv.has_few_keys(&call(), "default", range_span, &all).await);
     }
 }

@@ -25,9 +25,9 @@ use super::Executor;
 use super::epochs::{await_epoch, check_epoch};
 use crate::auth::Identity;
 use crate::backup_messages::{self, PageQuery};
-use crate::disk::{Effort, engine_error};
+use crate::disk::{ReadKind, engine_error};
 use crate::permissions::PageAccess;
-use crate::query::{Proposed, ReadSpec};
+use crate::query::{CommandResult, ReadSpec};
 use crate::types::{ApiError, Header, ReadLevel};
 
 /// Time limit for a replica to catch up with its leader, before another one is tried.
@@ -35,11 +35,11 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 
 impl Executor {
     /// Reads the page that `who` has requested from `replica`. Fails unless the range's epoch
-    /// (split counter) is `planned`; 0 accepts any.
+    /// (split counter) is `expected_epoch`; 0 accepts any.
     pub(crate) async fn page(
         &self,
         replica: &Replica,
-        planned: RangeEpoch,
+        expected_epoch: RangeEpoch,
         who: &Identity,
         query: &PageQuery,
         deadline: Deadline,
@@ -49,8 +49,8 @@ impl Executor {
         if query.salvaged_from().is_none() && !has_applied(reader, &query.request) {
             self.catch_up(replica, deadline).await?;
         }
-        await_epoch(replica, planned, deadline).await;
-        let epoch = check_epoch(replica, planned)?;
+        await_epoch(replica, expected_epoch, deadline).await;
+        let epoch = check_epoch(replica, expected_epoch)?;
         let access = self.authorizer.allow_page(replica, who, query)?;
         // A caller without the backup permission gets `History`: only the versions that any client
         // can still read, under the keyspace's rate limit (`budget`). `Everything` includes the
@@ -61,15 +61,14 @@ impl Executor {
         let percent = self.topology.local.background_percent();
         let request = kv::BackupRequest {
             since: since(replica, query, || self.timeline(replica, access))?,
-            bytes_max: self.pace.page_bytes_max(query.request.bytes_max, percent),
+            bytes_max: self.throttle.page_bytes_max(query.request.bytes_max, percent),
             uses_kept_marks: access == PageAccess::Everything,
             ..query.request.clone()
         };
-        // `pace` throttles the backup reads of this node; `pay` charges the page to it.
-        let permit = self.pace.acquire(deadline).await?;
+        let permit = self.throttle.acquire(deadline).await?;
         let read = move |reader: &kv::Reader| reader.backup_page(&request);
-        let page = self.disk.read_disk(Effort::Backup, deadline, reader, read).await?;
-        permit.pay(page.bytes, percent);
+        let page = self.disk.read_disk(ReadKind::Backup, deadline, reader, read).await?;
+        permit.charge(page.bytes, percent);
         let timeline = query.asks_for_timeline().then(|| self.timeline(replica, access));
         // After a split, the engine may have dropped keys of the upper half during the read.
         check_epoch(replica, epoch)?;
@@ -108,7 +107,7 @@ impl Executor {
         who: &Identity,
         command: &kv::Command,
         deadline: Deadline,
-    ) -> Result<Proposed, ApiError> {
+    ) -> Result<CommandResult, ApiError> {
         if !who.is_system() {
             // A new leader may not have applied a suspension or an import yet.
             self.catch_up(replica, deadline).await?;

@@ -47,18 +47,18 @@ impl Executor {
         // One read of a request to several ranges, a check that keys are unchanged, and a read of a
         // lease wait only for the claims that exist when they begin (`FoundFirst`), not for later
         // ones.
-        let is_weak =
-            spec.is_one_of_many || matches!(query, Query::Unchanged(_) | Query::Lease { .. });
-        let mode = if is_weak { ClaimWait::FoundFirst } else { ClaimWait::All };
+        let ignores_later_claims =
+            spec.is_multi_range || matches!(query, Query::Unchanged(_) | Query::Lease { .. });
+        let mode = if ignores_later_claims { ClaimWait::FoundFirst } else { ClaimWait::All };
         let mut waited = Duration::ZERO;
         let point = replica.unclaimed_point(claims, mode, deadline, &mut waited);
         // `during` attributes the wait to a stage in the log of slow requests.
         let point = during(Stage::Claim, point).await;
-        self.note_wait(waited);
+        self.record_claim_wait(waited);
         point.map_err(|error| self.read_error(replica.options().range, error, spec))
     }
 
-    pub(super) fn note_wait(&self, waited: Duration) {
+    pub(super) fn record_claim_wait(&self, waited: Duration) {
         if !waited.is_zero() {
             self.observer.transaction(TxnEvent::Waited(waited));
         }

@@ -13,9 +13,8 @@
 //! | etcd no longer responds, until `renews_until_ms` | served | wait | confirmed |
 //! | the range is resumed | served | served | served |
 //!
-//! The two middle phases are the cut-over, and `switch` returns `Some` during them. Times are in
-//! *range time*, the range's replicated clock. The `Executor` runs operations on this node's
-//! replicas, and `Proposed` is the result of a write command.
+//! The two middle phases are the cut-over. Times are in *range time*, the range's replicated clock.
+//! The `Executor` runs operations on this node's replicas.
 
 use std::time::Duration;
 
@@ -29,8 +28,8 @@ use holdfast_runtime::{Deadline, sleep};
 use super::Executor;
 use super::write::renewals_of;
 use crate::auth::Identity;
-use crate::disk::Effort;
-use crate::query::{Proposed, Query};
+use crate::disk::ReadKind;
+use crate::query::{CommandResult, Query};
 use crate::types::{ApiError, Header};
 
 /// The pause between two checks of a waiting request.
@@ -45,29 +44,29 @@ impl Executor {
         who: &Identity,
         command: &mut kv::Command,
         deadline: Deadline,
-    ) -> Result<Option<Proposed>, ApiError> {
+    ) -> Result<Option<CommandResult>, ApiError> {
         // The leases that the command renews; `None` for any other command.
         let leases = renewals_of(command);
-        wait(replica, deadline, || leases.is_some() && renews(replica)).await;
-        if let Some(leases) = leases.filter(|_| renews(replica)) {
+        wait(replica, deadline, || leases.is_some() && accepts_renewals(replica)).await;
+        if let Some(leases) = leases.filter(|_| accepts_renewals(replica)) {
             self.authorizer.allow_command(replica, who, command, deadline).await?;
             // Another leader may have resumed the range, and started the TTLs. So wait until this
             // replica has applied all acknowledged writes.
             self.catch_up(replica, deadline).await?;
-            if renews(replica) {
-                return self.confirm(replica, leases, deadline).await.map(Some);
+            if accepts_renewals(replica) {
+                return self.confirm_renewals(replica, leases, deadline).await.map(Some);
             }
         }
         if replica.reader().is_suspended() { Err(ApiError::Suspended) } else { Ok(None) }
     }
 
     /// Confirms renewals without storing them: resuming the keyspace gives every lease a full TTL.
-    async fn confirm(
+    async fn confirm_renewals(
         &self,
         replica: &Replica,
         leases: Vec<LeaseId>,
         deadline: Deadline,
-    ) -> Result<Proposed, ApiError> {
+    ) -> Result<CommandResult, ApiError> {
         let clock_ms = replica.range_time_ms();
         let read = move |reader: &kv::Reader| {
             let renewal = |id: &LeaseId| {
@@ -80,15 +79,16 @@ impl Executor {
             leases.iter().map(renewal).collect()
         };
         let renewals =
-            self.disk.read_disk(Effort::Lookup, deadline, replica.reader(), read).await?;
+            self.disk.read_disk(ReadKind::Lookup, deadline, replica.reader(), read).await?;
         let header = Header { clock_ms, ..self.topology.header_of(replica) };
-        Ok(Proposed { header, items: vec![Ok(kv::Outcome::Renewed(renewals))] })
+        Ok(CommandResult { header, items: vec![Ok(kv::Outcome::Renewed(renewals))] })
     }
 }
 
 /// Whether the range rejects `query` because it is suspended.
 pub(super) fn refuses(replica: &Replica, query: &Query) -> bool {
-    let may_log_in = || matches!(query, Query::Authenticate { .. }) && switch(replica).is_some();
+    let may_log_in =
+        || matches!(query, Query::Authenticate { .. }) && current_cutover(replica).is_some();
     // Some queries ignore the suspension, so that operators can still count, alter and drop the
     // keyspace.
     replica.reader().is_suspended() && !query.ignores_suspension() && !may_log_in()
@@ -98,19 +98,19 @@ pub(super) fn refuses(replica: &Replica, query: &Query) -> bool {
 /// time to return a rejection, without which the caller would not know the outcome.
 pub(super) async fn wait(replica: &Replica, deadline: Deadline, is_served: impl Fn() -> bool) {
     let until = Deadline::after(deadline.remaining() / 4 * 3);
-    while switch(replica).is_some() && !is_served() && until.remaining() > RECHECK_PAUSE {
+    while current_cutover(replica).is_some() && !is_served() && until.remaining() > RECHECK_PAUSE {
         // `during` attributes the time to this stage in the log of slow requests.
         during(Stage::Admission, sleep(RECHECK_PAUSE)).await;
     }
 }
 
 /// Whether the cut-over is in the phase in which leases can be renewed.
-fn renews(replica: &Replica) -> bool {
-    switch(replica).is_some_and(|switch| replica.range_time_ms() < switch.renews_until_ms)
+fn accepts_renewals(replica: &Replica) -> bool {
+    current_cutover(replica).is_some_and(|switch| replica.range_time_ms() < switch.renews_until_ms)
 }
 
 /// Returns the cut-over in progress, which the migration records in the *import cursor*, the
 /// progress record that it stores in the range.
-fn switch(replica: &Replica) -> Option<Switch> {
+fn current_cutover(replica: &Replica) -> Option<Switch> {
     Switch::of(&replica.reader().import_cursor())
 }

@@ -22,37 +22,42 @@ use crate::types::ApiError;
 /// Time that a read waits for the local replica to apply a split, before another one is tried.
 const SPLIT_WAIT: Duration = Duration::from_millis(200);
 
-/// Waits a moment for `replica` to reach `planned`. [`check_epoch`] finds out whether it has.
-pub(super) async fn await_epoch(replica: &Replica, planned: RangeEpoch, deadline: Deadline) {
+/// Waits a moment for `replica` to reach `expected_epoch`. [`check_epoch`] finds out whether it
+/// has.
+pub(super) async fn await_epoch(replica: &Replica, expected_epoch: RangeEpoch, deadline: Deadline) {
     // `defect!` is true only if a test enables that seeded bug, here and below: serving at the
     // wrong epoch.
-    if epoch_of(replica) < planned && !defect!(OLDER_EPOCH_SERVED) {
+    if epoch_of(replica) < expected_epoch && !defect!(OLDER_EPOCH_SERVED) {
         let until = Deadline::after(SPLIT_WAIT.min(deadline.remaining() / 2));
-        let _ = replica.await_epoch(planned, until).await;
+        let _ = replica.await_epoch(expected_epoch, until).await;
     }
 }
 
-/// Returns the epoch of `replica`, if it may serve a request that was planned for `planned`; 0
-/// stands for a request that names single keys.
-pub(super) fn check_epoch(replica: &Replica, planned: RangeEpoch) -> Result<RangeEpoch, ApiError> {
+/// Returns the epoch of `replica`, if it may serve a request that was planned for `expected_epoch`;
+/// 0 stands for a request that names single keys.
+pub(super) fn check_epoch(
+    replica: &Replica,
+    expected_epoch: RangeEpoch,
+) -> Result<RangeEpoch, ApiError> {
     let epoch = epoch_of(replica);
-    compare_epochs(replica.options().range, epoch, planned).map(|()| epoch)
+    compare_epochs(replica.options().range, epoch, expected_epoch).map(|()| epoch)
 }
 
-/// Checks that a replica of `range` at `epoch` may serve a request that was planned for `planned`.
+/// Checks that a replica of `range` at `epoch` may serve a request that was planned for
+/// `expected_epoch`.
 pub(crate) fn compare_epochs(
     range: RangeId,
     epoch: RangeEpoch,
-    planned: RangeEpoch,
+    expected_epoch: RangeEpoch,
 ) -> Result<(), ApiError> {
     let lacks = |what| format!("this node's replica of range {} has not {what} yet", range.0);
     if epoch.0 == 0 {
         return Err(ApiError::NotHere(lacks("received its data")));
     }
-    if epoch < planned && !defect!(OLDER_EPOCH_SERVED) {
+    if epoch < expected_epoch && !defect!(OLDER_EPOCH_SERVED) {
         return Err(ApiError::NotHere(lacks("applied its last split")));
     }
-    if planned.0 != 0 && epoch > planned && !defect!(NEWER_EPOCH_SERVED) {
+    if expected_epoch.0 != 0 && epoch > expected_epoch && !defect!(NEWER_EPOCH_SERVED) {
         return Err(ApiError::Split { epoch });
     }
     Ok(())
@@ -61,10 +66,13 @@ pub(crate) fn compare_epochs(
 /// Returns the epoch that a command carries into the Raft log, where replicas compare it with their
 /// own; 0 for no comparison. This function is only needed while this node's cluster version (the
 /// feature level of the cluster) does not allow splits.
-pub(super) fn logged_epoch(replica: &Replica, planned: RangeEpoch) -> Result<RangeEpoch, ApiError> {
+pub(super) fn logged_epoch(
+    replica: &Replica,
+    expected_epoch: RangeEpoch,
+) -> Result<RangeEpoch, ApiError> {
     let config = replica.reader().range_config();
     let applied = config.map(|config| (config.epoch, config.apply_version));
-    epoch_for_log(replica.options().range, applied, planned)
+    epoch_for_log(replica.options().range, applied, expected_epoch)
 }
 
 /// Does the same from the replica's `applied` epoch and apply version, which selects the behavior
@@ -76,13 +84,13 @@ pub(super) fn logged_epoch(replica: &Replica, planned: RangeEpoch) -> Result<Ran
 fn epoch_for_log(
     range: RangeId,
     applied: Option<(RangeEpoch, u32)>,
-    planned: RangeEpoch,
+    expected_epoch: RangeEpoch,
 ) -> Result<RangeEpoch, ApiError> {
     let (epoch, apply_version) = applied.unwrap_or_default();
     if apply_version >= SPLITS_APPLY_VERSION {
-        return Ok(planned);
+        return Ok(expected_epoch);
     }
-    compare_epochs(range, epoch, planned).map(|()| RangeEpoch(0))
+    compare_epochs(range, epoch, expected_epoch).map(|()| RangeEpoch(0))
 }
 
 #[cfg(test)]
@@ -100,12 +108,16 @@ mod tests {
 
     #[test]
     fn planned_request_is_served_only_at_its_epoch_and_none_by_an_empty_replica() {
-        let at =
-            |epoch, planned| compare_epochs(RangeId(1), RangeEpoch(epoch), RangeEpoch(planned));
+        let at = |epoch, expected_epoch| {
+            compare_epochs(RangeId(1), RangeEpoch(epoch), RangeEpoch(expected_epoch))
+        };
         assert_eq!((at(2, 2), at(2, 0)), (Ok(()), Ok(())));
         assert_eq!(at(3, 2), Err(ApiError::Split { epoch: RangeEpoch(3) }));
-        for (epoch, planned) in [(1, 2), (0, 2), (0, 0)] {
-            assert!(matches!(at(epoch, planned), Err(ApiError::NotHere(_))), "{epoch} {planned}");
+        for (epoch, expected_epoch) in [(1, 2), (0, 2), (0, 0)] {
+            assert!(
+                matches!(at(epoch, expected_epoch), Err(ApiError::NotHere(_))),
+                "{epoch} {expected_epoch}"
+            );
         }
     }
 }

@@ -23,7 +23,7 @@ use holdfast_wire::v1;
 
 use crate::auth::Identity;
 use crate::hot_keys::{HotKeys, Touch, is_sampled};
-use crate::query::{ItemResult, Query, Reply};
+use crate::query::{ItemResult, Query, QueryResult};
 use crate::types::{ApiError, ReadLevel};
 
 /// Counts the requests that this node serves, by key.
@@ -48,17 +48,17 @@ impl HotKeyCounter {
         if who.is_system() {
             return;
         }
-        let mut touched = Touched::new(Touch::Read);
+        let mut accesses = SampledAccesses::new(Touch::Read);
         for (item, result) in command.items.iter().zip(results) {
             // An item of another range is counted there.
             if is_sampled()
                 && let Some(operation) = &item.operation
                 && !result.as_ref().is_err_and(ApiError::is_elsewhere)
             {
-                touched.operation(operation, result);
+                accesses.operation(operation, result);
             }
         }
-        self.count(range, &touched);
+        self.count(range, &accesses);
     }
 
     /// Counts a query that a replica of `range` has served.
@@ -68,7 +68,7 @@ impl HotKeyCounter {
         who: &Identity,
         level: ReadLevel,
         query: &Query,
-        reply: &Reply,
+        reply: &QueryResult,
     ) {
         if who.is_system() {
             return;
@@ -77,37 +77,40 @@ impl HotKeyCounter {
             ReadLevel::Linearizable => Touch::LinearizableRead,
             ReadLevel::Lease | ReadLevel::Follower => Touch::Read,
         };
-        let mut touched = Touched::new(read);
+        let mut accesses = SampledAccesses::new(read);
         match (query, reply) {
-            (Query::Get(key), _) if is_sampled() => touched.one(key, read),
+            (Query::Get(key), _) if is_sampled() => accesses.one(key, read),
             (Query::GetMany(keys), _) => {
-                keys.iter().filter(|_| is_sampled()).for_each(|key| touched.one(key, read));
+                keys.iter().filter(|_| is_sampled()).for_each(|key| accesses.one(key, read));
             }
-            (Query::Scan(_), _) if is_sampled() => touched.intervals.push(read),
-            (Query::Lock(name), _) if is_sampled() => touched.lock(name),
-            (Query::Lease { id, .. }, _) if is_sampled() => touched.lease(id.0),
-            (Query::Etcd(txn), Reply::Etcd(Ok(ran))) if is_sampled() => {
-                touched.etcd(txn, ran.succeeded, &ran.results);
+            (Query::Scan(_), _) if is_sampled() => accesses.intervals.push(read),
+            (Query::Lock(name), _) if is_sampled() => accesses.lock(name),
+            (Query::Lease { id, .. }, _) if is_sampled() => accesses.lease(id.0),
+            (Query::Etcd(txn), QueryResult::Etcd(Ok(ran))) if is_sampled() => {
+                accesses.etcd(txn, ran.succeeded, &ran.results);
             }
             _ => {}
         }
-        self.count(range, &touched);
+        self.count(range, &accesses);
     }
 
     #[inline]
-    fn count(&self, range: RangeId, touched: &Touched<'_>) {
-        if touched.keys.is_empty() && touched.intervals.is_empty() && touched.positions.is_empty() {
+    fn count(&self, range: RangeId, accesses: &SampledAccesses<'_>) {
+        if accesses.keys.is_empty()
+            && accesses.intervals.is_empty()
+            && accesses.positions.is_empty()
+        {
             return;
         }
         let now = self.clock.monotonic();
         let mut hot_keys = self.counts.lock();
-        for (&key, &touch) in &touched.keys {
+        for (&key, &touch) in &accesses.keys {
             hot_keys.count(now, range, Some(key), touch);
         }
-        for &touch in &touched.intervals {
+        for &touch in &accesses.intervals {
             hot_keys.count(now, range, None, touch);
         }
-        for &at in &touched.positions {
+        for &at in &accesses.positions {
             hot_keys.count_load(now, range, Some(at));
         }
     }
@@ -138,7 +141,7 @@ impl HotKeyCounter {
 }
 
 /// The keys that the sampled requests have accessed.
-struct Touched<'a> {
+struct SampledAccesses<'a> {
     /// The kind of access that reads count as.
     read: Touch,
     keys: BTreeMap<&'a [u8], Touch>,
@@ -148,7 +151,7 @@ struct Touched<'a> {
     positions: Vec<u64>,
 }
 
-impl<'a> Touched<'a> {
+impl<'a> SampledAccesses<'a> {
     fn new(read: Touch) -> Self {
         Self { read, keys: BTreeMap::new(), intervals: Vec::new(), positions: Vec::new() }
     }
@@ -261,8 +264,8 @@ mod tests {
         Put { key: key.into(), ..Put::default() }
     }
 
-    fn names<'a>(touched: &Touched<'a>) -> Vec<(&'a str, Touch)> {
-        let keys = touched.keys.iter();
+    fn names<'a>(accesses: &SampledAccesses<'a>) -> Vec<(&'a str, Touch)> {
+        let keys = accesses.keys.iter();
         keys.map(|(&key, &touch)| (std::str::from_utf8(key).unwrap(), touch)).collect()
     }
 
@@ -287,17 +290,17 @@ mod tests {
         let ran = |succeeded, results| {
             Ok(kv::Outcome::Txn(kv::TxnOutcome { succeeded, results, ..<_>::default() }))
         };
-        let mut touched = Touched::new(Touch::Read);
-        touched.operation(&operation, &ran(true, results));
+        let mut accesses = SampledAccesses::new(Touch::Read);
+        accesses.operation(&operation, &ran(true, results));
         let (read, write) = (Touch::Read, Touch::Write);
         let expected = [("a", write), ("c", read), ("i", Touch::Increment), ("n", write)];
-        assert_eq!((names(&touched).as_slice(), touched.intervals), (&expected[..], vec![read]));
-        let mut touched = Touched::new(Touch::Read);
-        touched.operation(&operation, &ran(false, vec![TxnResult::Get(None)]));
-        assert_eq!(names(&touched), [("a", read), ("c", read), ("f", read)]);
-        let mut touched = Touched::new(Touch::Read);
-        touched.operation(&operation, &Err(ApiError::DuplicateKey));
-        assert!(touched.keys.is_empty(), "nothing ran");
+        assert_eq!((names(&accesses).as_slice(), accesses.intervals), (&expected[..], vec![read]));
+        let mut accesses = SampledAccesses::new(Touch::Read);
+        accesses.operation(&operation, &ran(false, vec![TxnResult::Get(None)]));
+        assert_eq!(names(&accesses), [("a", read), ("c", read), ("f", read)]);
+        let mut accesses = SampledAccesses::new(Touch::Read);
+        accesses.operation(&operation, &Err(ApiError::DuplicateKey));
+        assert!(accesses.keys.is_empty(), "nothing ran");
     }
 
     #[test]
@@ -309,9 +312,9 @@ mod tests {
         let put = EtcdOperation::Put(EtcdPut { key: "p".into(), ..EtcdPut::default() }).into();
         let success = vec![range("a", ""), range("b", "c"), put];
         let txn = EtcdTxn { success, ..EtcdTxn::default() };
-        let mut touched = Touched::new(Touch::LinearizableRead);
-        touched.etcd(&txn, true, &[]);
-        assert_eq!(names(&touched), [("a", Touch::LinearizableRead), ("p", Touch::Write)]);
-        assert_eq!(touched.intervals, [Touch::LinearizableRead]);
+        let mut accesses = SampledAccesses::new(Touch::LinearizableRead);
+        accesses.etcd(&txn, true, &[]);
+        assert_eq!(names(&accesses), [("a", Touch::LinearizableRead), ("p", Touch::Write)]);
+        assert_eq!(accesses.intervals, [Touch::LinearizableRead]);
     }
 }

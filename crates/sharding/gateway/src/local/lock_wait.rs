@@ -9,10 +9,9 @@
 //! A node that is cut off from the others fails the wait, however much time is left. Another leader
 //! may have the queue by now, and the caller may be able to reach it when this node cannot.
 //!
-//! A *range* is a shard. The `Executor` runs operations on this node's replicas, and `Proposed` is
-//! the result of an executed command, with one outcome for each of its operations (*items*). A
-//! grant's `token` is its fencing token, the revision at which it was granted. Expiry times refer
-//! to the range's replicated clock, `clock_ms`.
+//! A *range* is a shard, and the `Executor` runs operations on this node's replicas. A grant's
+//! `token` is its fencing token, the revision at which it was granted. Expiry times refer to the
+//! range's replicated clock, `clock_ms`.
 
 use std::time::Duration;
 
@@ -27,33 +26,33 @@ use holdfast_runtime::{Deadline, spawn, timeout};
 use super::leadership::{Leadership, leader_lost};
 use super::{Executor, stopped};
 use crate::auth::Identity;
-use crate::query::{Proposed, lock_outcome};
+use crate::query::{CommandResult, lock_outcome};
 use crate::types::{ApiError, Header};
 
 /// Time at the end of a wait that is reserved for leaving the queue: a fifth, at most this.
 const LEAVE_MAX: Duration = Duration::from_millis(250);
 /// Time limit for removing an abandoned queue entry. After that, it is left to expire.
-const GIVE_UP_MAX: Duration = Duration::from_secs(2);
+const CLEANUP_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Number of keep-alives for a queue entry within its TTL.
 const KEEP_ALIVES_PER_TTL: u32 = 3;
 
 /// Returns the deadline of one step of a wait that lasts until `deadline`. The wait may have no
 /// end, but a step takes no longer than any other request.
-pub(crate) fn step_of(deadline: Deadline) -> Deadline {
+pub(crate) fn step_deadline(deadline: Deadline) -> Deadline {
     deadline.min(Deadline::after(REQUEST_DEADLINE_MAX))
 }
 
 impl Executor {
     /// Acquires a lock on a local replica, waiting for the grant. `who` is the caller. Sets
     /// `is_queued` if a queue entry may remain after an error.
-    pub(crate) async fn acquire_here(
+    pub(crate) async fn acquire_locally(
         &self,
         replica: &Replica,
         who: &Identity,
         command: &mut kv::Command,
         deadline: Deadline,
         is_queued: &mut bool,
-    ) -> Result<Proposed, ApiError> {
+    ) -> Result<CommandResult, ApiError> {
         let acquire = match command.items.as_slice() {
             [kv::Item { operation: Some(kv::Operation::LockAcquire(acquire)), .. }] => {
                 acquire.clone()
@@ -76,55 +75,56 @@ impl Executor {
                 },
                 _ => stopped(replica.options().range),
             })?;
-            let proposed = self.propose(replica, who, command, step_of(deadline)).await?;
+            let proposed = self.propose(replica, who, command, step_deadline(deadline)).await?;
             if !is_waiting(&proposed) {
                 return Ok(proposed);
             }
             let mut entry = QueueEntry::new(replica, who, &acquire);
             let mut leadership = Leadership::of(replica);
-            let ended = tokio::select! {
-                ended = entry.wait(self, grant, until) => ended,
+            let (authorizer, name) = (&self.authorizer, &acquire.name);
+            let outcome = tokio::select! {
+                outcome = entry.wait(self, grant, until) => outcome,
                 () = leadership.lost() => Err(leader_lost(replica.options().range)),
                 // Dropping the entry removes it from the queue.
-                refused = self.authorizer.lock_refused(replica, who, &acquire.name, &mut roles) => {
+                refused = authorizer.wait_until_lock_denied(replica, who, name, &mut roles) => {
                     return Err(refused);
                 }
             };
             // No cleanup on drop: the entry is granted, removed below, lost, or retried elsewhere.
             entry.kept = true;
             *is_queued = true;
-            match ended? {
+            match outcome? {
                 // A consistency check has found that this replica's data differs from the others',
                 // so the lock is requested again to find out whether it was really granted.
-                Ended::Granted(_) if replica.is_distrusted() => {}
-                Ended::Granted(grant) => {
+                WaitOutcome::Granted(_) if replica.is_distrusted() => {}
+                WaitOutcome::Granted(grant) => {
                     let clock_ms = replica.reader().point().clock_ms;
                     return Ok(granted(proposed, &acquire, &grant, clock_ms));
                 }
-                Ended::Held(response) => return Ok(response),
-                Ended::Late => {
+                WaitOutcome::Held(response) => return Ok(response),
+                WaitOutcome::TimedOut => {
                     let mut release = entry.release();
-                    return self.propose(replica, who, &mut release, step_of(deadline)).await;
+                    return self.propose(replica, who, &mut release, step_deadline(deadline)).await;
                 }
-                Ended::Lost => {}
+                WaitOutcome::Lost => {}
             }
         }
     }
 }
 
-/// The end of a wait in the queue.
-enum Ended {
+/// The result of a wait in the queue.
+enum WaitOutcome {
     /// The lock was granted.
     Granted(kv::LockGrant),
     /// The lock turned out to be held by the waiter.
-    Held(Proposed),
+    Held(CommandResult),
     /// The deadline passed.
-    Late,
+    TimedOut,
     /// The queue entry is gone, or may be: the lock has to be requested again.
     Lost,
 }
 
-fn is_waiting(proposed: &Proposed) -> bool {
+fn is_waiting(proposed: &CommandResult) -> bool {
     let waiting =
         |lock: &kv::LockOutcome| matches!(lock.standing, kv::LockStanding::Waiting { .. });
     matches!(proposed.items.first(), Some(Ok(kv::Outcome::Lock(lock))) if waiting(lock))
@@ -133,11 +133,11 @@ fn is_waiting(proposed: &Proposed) -> bool {
 /// Returns the response for a waiter that was granted the lock, with the range's clock at that
 /// time. The clock at which it joined the queue would add its wait to the remaining time.
 fn granted(
-    proposed: Proposed,
+    proposed: CommandResult,
     acquire: &LockAcquire,
     grant: &kv::LockGrant,
     clock_ms: u64,
-) -> Proposed {
+) -> CommandResult {
     let state = kv::LockState {
         owner: acquire.owner.clone(),
         token: grant.token,
@@ -153,7 +153,7 @@ fn granted(
     };
     let clock_ms = clock_ms.max(proposed.header.clock_ms);
     let header = Header { revision: grant.token, clock_ms, ..proposed.header };
-    Proposed { header, items: vec![Ok(kv::Outcome::Lock(lock))] }
+    CommandResult { header, items: vec![Ok(kv::Outcome::Lock(lock))] }
 }
 
 /// A waiter's entry in a lock's queue. It is removed on drop unless `kept` is set.
@@ -163,7 +163,7 @@ struct QueueEntry {
     name: Bytes,
     owner: Bytes,
     /// The time between two keep-alives.
-    beat: Duration,
+    keep_alive_interval: Duration,
     kept: bool,
 }
 
@@ -171,10 +171,11 @@ impl QueueEntry {
     fn new(replica: &Replica, who: &Identity, acquire: &LockAcquire) -> Self {
         let name = acquire.name.clone();
         let owner = acquire.owner.clone();
-        let beat = Duration::from_millis(acquire.ttl_ms.max(1)) / KEEP_ALIVES_PER_TTL;
+        let keep_alive_interval =
+            Duration::from_millis(acquire.ttl_ms.max(1)) / KEEP_ALIVES_PER_TTL;
         let replica = replica.clone();
         let who = who.clone();
-        Self { replica, who, name, owner, beat, kept: false }
+        Self { replica, who, name, owner, keep_alive_interval, kept: false }
     }
 
     /// Waits for the grant, and keeps the entry alive meanwhile.
@@ -183,28 +184,29 @@ impl QueueEntry {
         executor: &Executor,
         mut grant: LockWaiter,
         until: Deadline,
-    ) -> Result<Ended, ApiError> {
+    ) -> Result<WaitOutcome, ApiError> {
         loop {
-            match timeout(self.beat.min(until.remaining()), grant.granted()).await {
-                Ok(Some(grant)) => return Ok(Ended::Granted(grant)),
-                Ok(None) => return Ok(Ended::Lost),
-                Err(_) if until.has_passed() => return Ok(Ended::Late),
+            match timeout(self.keep_alive_interval.min(until.remaining()), grant.granted()).await {
+                Ok(Some(grant)) => return Ok(WaitOutcome::Granted(grant)),
+                Ok(None) => return Ok(WaitOutcome::Lost),
+                Err(_) if until.has_passed() => return Ok(WaitOutcome::TimedOut),
                 Err(_) => {}
             }
             let replica = &self.replica;
             let mut keep_alive = self.keep_alive();
-            let kept = executor.propose(replica, &self.who, &mut keep_alive, step_of(until)).await;
-            match kept.and_then(Proposed::single).and_then(lock_outcome) {
+            let kept =
+                executor.propose(replica, &self.who, &mut keep_alive, step_deadline(until)).await;
+            match kept.and_then(CommandResult::single).and_then(lock_outcome) {
                 Ok((header, lock)) => match lock.standing {
                     kv::LockStanding::Waiting { .. } => {}
                     kv::LockStanding::Held { .. } => {
                         let items = vec![Ok(kv::Outcome::Lock(lock))];
-                        return Ok(Ended::Held(Proposed { header, items }));
+                        return Ok(WaitOutcome::Held(CommandResult { header, items }));
                     }
-                    kv::LockStanding::Absent => return Ok(Ended::Lost),
+                    kv::LockStanding::Absent => return Ok(WaitOutcome::Lost),
                 },
                 // The entry expired while this node was paused.
-                Err(ApiError::LockNotHeld) => return Ok(Ended::Lost),
+                Err(ApiError::LockNotHeld) => return Ok(WaitOutcome::Lost),
                 // Another leader has the queue now. The first node retries there, and finds the
                 // same entry.
                 Err(error) if error.is_elsewhere() => return Err(error),
@@ -235,7 +237,7 @@ impl Drop for QueueEntry {
         let replica = self.replica.clone();
         let release = self.release();
         spawn(contain(Box::pin(async move {
-            if let Err(error) = replica.propose(&release, Deadline::after(GIVE_UP_MAX)).await {
+            if let Err(error) = replica.propose(&release, Deadline::after(CLEANUP_WAIT_MAX)).await {
                 // Log levels in configurations select this line by its target.
                 tracing::debug!(
                     target: "holdfast_gateway::router::lock_wait",

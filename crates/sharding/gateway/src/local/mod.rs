@@ -8,17 +8,17 @@
 //! log. [`GatewayParts`] holds the dependencies that the node provides.
 
 mod backup;
+mod backup_throttle;
 mod bulk;
 mod claims;
 mod cutover;
 mod epochs;
-mod gathering;
 mod hot_keys;
 mod leadership;
 mod lock_wait;
-mod pace;
 mod rates;
 mod read;
+mod read_batching;
 mod write;
 
 use std::sync::Arc;
@@ -31,15 +31,15 @@ use crate::parts::GatewayParts;
 use crate::permissions::Authorizer;
 use crate::topology::Topology;
 use crate::types::{ApiError, Observer};
+use backup_throttle::BackupThrottle;
 use bulk::BulkQueue;
-use gathering::{BatchResult, Gatherings};
-use pace::Pace;
 use rates::RateLimiter;
+use read_batching::{BatchResult, ReadBatcher};
 
 pub(crate) use epochs::compare_epochs;
 pub(crate) use hot_keys::HotKeyCounter;
 pub(crate) use leadership::{Leadership, leader_lost};
-pub(crate) use lock_wait::step_of;
+pub(crate) use lock_wait::step_deadline;
 
 /// Maximum number of attempts to authorize a request while the keyspace's users keep changing.
 const AUTHORIZATIONS_MAX: usize = 3;
@@ -54,7 +54,7 @@ pub(crate) struct Executor {
     disk: Arc<DiskReader>,
     rates: Arc<RateLimiter>,
     /// Throttles the reads of backups.
-    pace: Arc<Pace>,
+    throttle: Arc<BackupThrottle>,
     /// Queues the etcd transactions that exceed the default limit on deleted keys.
     bulk: Arc<BulkQueue>,
     clock: Arc<dyn Clock>,
@@ -64,7 +64,7 @@ pub(crate) struct Executor {
     observer: Arc<dyn Observer>,
     /// Groups reads that arrive together, so that one check that their replica is up to date serves
     /// all of them; `None` if reads are not batched.
-    gatherings: Option<Arc<Gatherings<BatchResult>>>,
+    batcher: Option<Arc<ReadBatcher<BatchResult>>>,
 }
 
 impl Executor {
@@ -77,24 +77,25 @@ impl Executor {
     ) -> Self {
         let rates = Arc::new(RateLimiter::new(parts, topology.clone()));
         let observer = parts.observer.clone();
-        let pace = Arc::new(Pace::new(parts.backup_bytes_per_second, parts.clock.clone()));
+        let throttle =
+            Arc::new(BackupThrottle::new(parts.backup_bytes_per_second, parts.clock.clone()));
         Self {
             topology,
             authorizer,
             disk,
             rates,
-            pace,
+            throttle,
             bulk: Arc::default(),
             clock: parts.clock.clone(),
             hot_keys,
             observer,
-            gatherings: None,
+            batcher: None,
         }
     }
 
     /// Returns a clone of the executor that batches the reads of one thread.
     pub(crate) fn for_one_thread(&self) -> Self {
-        Self { gatherings: Some(Arc::new(Gatherings::new())), ..self.clone() }
+        Self { batcher: Some(Arc::new(ReadBatcher::new())), ..self.clone() }
     }
 }
 
@@ -103,7 +104,7 @@ fn no_leader(range: RangeId) -> ApiError {
 }
 
 /// Returns the error for a request that timed out on the key locks of a transaction.
-fn claimed(range: RangeId) -> ApiError {
+fn claim_timeout(range: RangeId) -> ApiError {
     ApiError::Deadline(format!(
         "waiting for a transaction that uses the same keys in range {} (`holdfast cluster status` \
          reports if it is blocked)",

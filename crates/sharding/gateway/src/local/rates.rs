@@ -5,10 +5,10 @@
 //! example, a large scan is admitted, returns more bytes than the budget has, and leaves a debt.
 //! Later requests are rejected until that is paid off. The budgets are in `access` (`rates.rs`).
 //!
-//! A *command* is a write, and a *query* is a read. A query with `ReadSpec::is_admitted` continues
-//! a request that has already passed the limit, so it is charged but not rejected. A *range* is a
-//! shard of a keyspace. A *session* is the state with which a range deduplicates a client's
-//! retries.
+//! A *command* is a write, and a *query* is a read. A query with `ReadSpec::passed_rate_limit`
+//! continues a request that has already passed the limit, so it is charged but not rejected. A
+//! *range* is a shard of a keyspace. A *session* is the state with which a range deduplicates a
+//! client's retries.
 //!
 //! Invariants:
 //! * Deletions, releases of locks, renewals of locks and leases, and session operations are
@@ -34,7 +34,7 @@ use crate::charges::{
     bytes_of_entries, bytes_of_etcd_results, bytes_of_outcome, is_read, was_read,
 };
 use crate::parts::GatewayParts;
-use crate::query::{ItemResult, Query, ReadSpec, Reply};
+use crate::query::{ItemResult, Query, QueryResult, ReadSpec};
 use crate::rates::{Admitted, Budget, Exceeded, Rates};
 use crate::topology::Topology;
 use crate::types::{ApiError, Observer};
@@ -171,7 +171,7 @@ impl RateLimiter {
     }
 
     /// Charges for a query that was served.
-    pub(super) fn charge_query(&self, budget: &Budget, query: &Query, reply: &Reply) {
+    pub(super) fn charge_query(&self, budget: &Budget, query: &Query, reply: &QueryResult) {
         self.charge(budget, [operations_of(query), bytes_of(reply) as u64], true);
     }
 
@@ -258,16 +258,16 @@ fn operations_of_etcd(txn: &kv::command::EtcdTxn) -> u64 {
 }
 
 /// Returns the bytes of keys and values in a reply.
-fn bytes_of(reply: &Reply) -> usize {
+fn bytes_of(reply: &QueryResult) -> usize {
     match reply {
-        Reply::Get(entry) => bytes_of_entries(entry),
-        Reply::GetMany(entries) => bytes_of_entries(entries.iter().flatten()),
-        Reply::Page(page) => bytes_of_entries(&page.entries),
-        Reply::Versions(versions) => {
+        QueryResult::Get(entry) => bytes_of_entries(entry),
+        QueryResult::GetMany(entries) => bytes_of_entries(entries.iter().flatten()),
+        QueryResult::Page(page) => bytes_of_entries(&page.entries),
+        QueryResult::Versions(versions) => {
             bytes_of_entries(versions.events.iter().map(|event| &event.entry))
         }
-        Reply::Lease(Some(lease)) => lease.keys.iter().map(bytes::Bytes::len).sum(),
-        Reply::Etcd(Ok(ran)) => bytes_of_etcd_results(&ran.results),
+        QueryResult::Lease(Some(lease)) => lease.keys.iter().map(bytes::Bytes::len).sum(),
+        QueryResult::Etcd(Ok(ran)) => bytes_of_etcd_results(&ran.results),
         _ => 0,
     }
 }

@@ -4,15 +4,15 @@
 //! freshness and perhaps the expected *epoch*, the range's split counter. The `Executor`:
 //! 1. Admits it under the rate limit (`budget`) of its keyspace.
 //! 2. Waits until the replica has applied all that the leader had committed (the *confirmation*).
-//! 3. Checks the epoch, the permissions, and that the range is not *suspended* (`check_served`): a
-//!    range rejects clients while data is imported into it. At the end of an import from etcd
-//!    (`cutover`), the read first waits for the suspension to end.
+//! 3. Checks the epoch, the permissions, and that the range is not *suspended*
+//!    (`check_not_suspended`): a range rejects clients while data is imported into it. At the end
+//!    of an import from etcd (`cutover`), the read first waits for the suspension to end.
 //! 4. Waits while a transaction across ranges has a lock (*claim*) on `alice`.
 //! 5. Reads at one *point*, a revision and a time: from the cache, or else on a disk thread.
 //! 6. Repeats the checks of epoch and suspension, and charges the response to the budget.
 //!
-//! A *walk* is a read that iterates over keys, and a *list* is an etcd read of many. Concurrent
-//! walks are limited per *tenant*, an etcd keyspace with its own CA. `stages` times slow requests.
+//! A *list* is an etcd read of many keys. Concurrent scans are limited per *tenant*, an etcd
+//! keyspace with its own CA. `stages` times slow requests.
 
 use std::time::Duration;
 
@@ -29,39 +29,31 @@ use holdfast_runtime::stages;
 use super::claims::respects_claims;
 use super::epochs::{await_epoch, check_epoch};
 use super::rates::is_list;
-use super::{AUTHORIZATIONS_MAX, Executor, claimed, cutover, no_leader, stopped};
+use super::{AUTHORIZATIONS_MAX, Executor, claim_timeout, cutover, no_leader, stopped};
 use crate::auth::Identity;
-use crate::disk::{Effort, engine_error};
+use crate::disk::{ReadKind, engine_error};
 use crate::memory::too_large;
 use crate::permissions::is_outdated;
-use crate::query::{Page, Query, ReadResponse, ReadSpec, Reply, VersionsQuery, refused};
+use crate::query::{
+    Page, Query, QueryResult, ReadAt, ReadResponse, ReadSpec, VersionsQuery, refused,
+};
 use crate::topology::not_hosted;
-use crate::types::{ApiError, Header, LeaseState, ListedLease, Point, ReadLevel, Staleness};
+use crate::types::{ApiError, Header, LeaseState, ListedLease, ReadLevel, Staleness};
 use crate::users::Caller;
 
 /// Maximum number of threads that read the keys of one request from the disk at the same time.
-const COLD_PARTS_MAX: usize = 8;
+const DISK_READ_THREADS_MAX: usize = 8;
 /// Time that a follower read waits for a revision that it names and this replica has not reached:
 /// another node may have returned that revision to the caller, and it will arrive here soon.
 const REVISION_WAIT: Duration = Duration::from_millis(100);
 /// Maximum number of restarts of a read of the newest state that compaction has overtaken.
 const RESTARTS_MAX: usize = 64;
 
-/// The state that a query reads.
-#[derive(Clone, Copy)]
-enum ReadAt {
-    Newest,
-    /// The newest state if it has no claims, or else this point, whose claims have been checked.
-    Unclaimed(kv::ReadPoint),
-    /// The point that the request specifies.
-    Requested(Point),
-}
-
 impl Executor {
     /// Serves `query` of the caller `who` from `replica`. If `abort` completes while the read waits
     /// for the leader or for entries, the read fails with that error. Under a limit on bytes, a
     /// list first waits until earlier lists are charged. An etcd read that stops as too large is
-    /// charged too, unless its request was admitted earlier (`is_admitted`).
+    /// charged too, unless its request was admitted earlier (`passed_rate_limit`).
     pub(crate) async fn query(
         &self,
         replica: &Replica,
@@ -99,7 +91,7 @@ impl Executor {
         if view.reader.is_corrupt() && !query.is_about_users() {
             return Err(ApiError::Corrupt);
         }
-        check_served(replica, query)?;
+        check_not_suspended(replica, query)?;
         let header = Header { term: view.term, epoch, ..self.topology.header_of(replica) };
         let bound = view.staleness.filter(|_| spec.level == ReadLevel::Follower);
         let staleness = bound.map(|it| Staleness { bound: it.bound, clock_based: it.clock_based });
@@ -107,14 +99,14 @@ impl Executor {
             Some(budget) => Box::pin(self.rates.admit_list(budget, spec, deadline)).await?,
             None => None,
         };
-        let answer = self.serve_authorized(replica, who, spec, query, deadline).await;
+        let result = self.serve_authorized(replica, who, spec, query, deadline).await;
         // After a split, the engine may have dropped keys of the upper half during the read.
         check_epoch(replica, epoch)?;
-        let answer = answer?;
+        let result = result?;
         // The read may have seen what was imported after a suspension.
-        check_served(replica, query)?;
-        let (point, mut reply) = answer;
-        if let Reply::Etcd(Err(refusal)) = &reply {
+        check_not_suspended(replica, query)?;
+        let (point, mut reply) = result;
+        if let QueryResult::Etcd(Err(refusal)) = &reply {
             if let (Some(budget), kv::Refusal::ResultTooLarge { limit }) = (&budget, refusal)
                 && !spec.is_admitted
                 && matches!(query, Query::Etcd(_))
@@ -141,33 +133,33 @@ impl Executor {
         spec: &ReadSpec,
         query: &Query,
         deadline: Deadline,
-    ) -> Result<(kv::ReadPoint, Reply), ApiError> {
+    ) -> Result<(kv::ReadPoint, QueryResult), ApiError> {
         if who.is_system() {
-            return self.answer(replica, spec, query, deadline).await;
+            return self.serve_after_claims(replica, spec, query, deadline).await;
         }
         let (range, reader) = (replica.options().range, replica.reader());
-        let is_walk = query.effort() == Effort::Walk;
-        let _permit = match is_walk.then(|| self.authorizer.tenant_of(range, who)).flatten() {
-            Some(tenant) => Box::pin(self.disk.walk_permit(tenant, deadline)).await?,
+        let is_scan = query.read_kind() == ReadKind::Scan;
+        let _permit = match is_scan.then(|| self.authorizer.tenant_of(range, who)).flatten() {
+            Some(tenant) => Box::pin(self.disk.scan_permit(tenant, deadline)).await?,
             None => None,
         };
         for _ in 0..AUTHORIZATIONS_MAX {
             let auth = reader.auth().map_err(engine_error)?;
             self.authorizer.allow_query(range, reader, &auth, who, query, deadline).await?;
-            let answer = match query {
-                Query::Role(_) => (reader.point(), Reply::Role),
+            let result = match query {
+                Query::Role(_) => (reader.point(), QueryResult::Role),
                 Query::Authenticate { name, password, address } => {
                     let caller = Caller { range, name, address: *address };
                     let token =
                         self.authorizer.token_for(&auth, caller, password, deadline).await?;
-                    (reader.point(), Reply::Token(token))
+                    (reader.point(), QueryResult::Token(token))
                 }
-                query => self.answer(replica, spec, query, deadline).await?,
+                query => self.serve_after_claims(replica, spec, query, deadline).await?,
             };
             let now = reader.auth().map_err(engine_error)?;
             if !is_outdated(&auth, &now) {
-                self.authorizer.allow_reply(range, &auth, who, &answer.1)?;
-                return Ok(answer);
+                self.authorizer.allow_reply(range, &auth, who, &result.1)?;
+                return Ok(result);
             }
         }
         Err(ApiError::Auth(kv::AuthRefusal::AuthOldRevision))
@@ -194,20 +186,20 @@ impl Executor {
                 what: format!("too many reads are waiting on range {}", range.0),
                 retry_after: Duration::from_millis(20),
             },
-            ReadError::Claimed => claimed(range),
+            ReadError::Claimed => claim_timeout(range),
             ReadError::NotMember => not_hosted(range),
             ReadError::Stopped => stopped(range),
         }
     }
 
     /// Serves `query` at a point that the claims on its keys allow, and also returns that point.
-    async fn answer(
+    async fn serve_after_claims(
         &self,
         replica: &Replica,
         spec: &ReadSpec,
         query: &Query,
         deadline: Deadline,
-    ) -> Result<(kv::ReadPoint, Reply), ApiError> {
+    ) -> Result<(kv::ReadPoint, QueryResult), ApiError> {
         let reader = replica.reader();
         for _ in 0..RESTARTS_MAX {
             let mut at = spec.at.map_or(ReadAt::Newest, ReadAt::Requested);
@@ -224,7 +216,7 @@ impl Executor {
                         (at, query),
                         (ReadAt::Unclaimed(_), _) | (ReadAt::Newest, Query::GetMany(_))
                     ) => {}
-                answer => return answer,
+                result => return result,
             }
         }
         Err(ApiError::NotReady("the history was compacted while it was being read".into()))
@@ -239,21 +231,22 @@ impl Executor {
         spec: &ReadSpec,
         query: &Query,
         deadline: Deadline,
-    ) -> Result<(kv::ReadPoint, Reply), ApiError> {
+    ) -> Result<(kv::ReadPoint, QueryResult), ApiError> {
         if let Query::Get(key) = query {
-            let cached =
-                pinned(reader, at, |at| reader.get_cached(key, at)).map_err(engine_error)?;
+            let cached = read_at_one_point(reader, at, |at| reader.get_cached(key, at))
+                .map_err(engine_error)?;
             if let (point, kv::Cached::Hit(entry)) = cached {
-                return Ok((point, Reply::Get(entry)));
+                return Ok((point, QueryResult::Get(entry)));
             }
         }
         if let Query::GetMany(keys) = query {
             return self.get_many(reader, at, spec, keys, deadline).await;
         }
-        let (query, effort) = (query.clone(), query.effort());
-        let read =
-            move |reader: &kv::Reader| pinned(reader, at, |at| read_engine(reader, at, &query));
-        self.disk.read_disk(effort, deadline, reader, read).await
+        let (query, read_kind) = (query.clone(), query.read_kind());
+        let read = move |reader: &kv::Reader| {
+            read_at_one_point(reader, at, |at| read_engine(reader, at, &query))
+        };
+        self.disk.read_disk(read_kind, deadline, reader, read).await
     }
 
     /// Looks `keys` up in memory and reads those that are only on disk in parts, on several threads
@@ -265,7 +258,7 @@ impl Executor {
         spec: &ReadSpec,
         keys: &[Bytes],
         deadline: Deadline,
-    ) -> Result<(kv::ReadPoint, Reply), ApiError> {
+    ) -> Result<(kv::ReadPoint, QueryResult), ApiError> {
         let read_cache = |at| {
             // Each attempt has its own charge, so that one that a compaction interrupts does not
             // count.
@@ -274,7 +267,7 @@ impl Executor {
             Ok((at, taken, cached))
         };
         let (point, (at_point, taken, cached)) =
-            pinned(reader, at, read_cache).map_err(engine_error)?;
+            read_at_one_point(reader, at, read_cache).map_err(engine_error)?;
         let mut found = vec![None; keys.len()];
         let mut cold = Vec::new();
         for ((cached, slot), key) in
@@ -287,14 +280,14 @@ impl Executor {
         }
         // Keys that are next to each other are read together.
         cold.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
-        let part_keys = cold.len().div_ceil(COLD_PARTS_MAX).max(1);
-        let reads = cold.chunks(part_keys).map(|part| {
-            let keys: Vec<Bytes> = part.iter().map(|(key, _)| key.clone()).collect();
+        let chunk_keys = cold.len().div_ceil(DISK_READ_THREADS_MAX).max(1);
+        let reads = cold.chunks(chunk_keys).map(|chunk| {
+            let keys: Vec<Bytes> = chunk.iter().map(|(key, _)| key.clone()).collect();
             let taken = taken.clone();
             let read = move |reader: &kv::Reader| {
                 reader.multi_get_within(&keys, at_point, &|bytes| taken.add(bytes))
             };
-            self.disk.read_disk(Effort::Lookup, deadline, reader, read)
+            self.disk.read_disk(ReadKind::Lookup, deadline, reader, read)
         });
         let mut entries = Vec::with_capacity(cold.len());
         for read in join_all(reads).await {
@@ -304,27 +297,27 @@ impl Executor {
             *slot = entry;
         }
         taken.keep();
-        Ok((point, Reply::GetMany(found)))
+        Ok((point, QueryResult::GetMany(found)))
     }
 }
 
 /// Refuses a query of a client while the range is suspended.
-fn check_served(replica: &Replica, query: &Query) -> Result<(), ApiError> {
+fn check_not_suspended(replica: &Replica, query: &Query) -> Result<(), ApiError> {
     if cutover::refuses(replica, query) { Err(ApiError::Suspended) } else { Ok(()) }
 }
 
 /// Adjusts the expiry times of leases and locks; see [`adjusted_expiry`].
-fn adjust_expiries(reply: &mut Reply, point: kv::ReadPoint, now_ms: u64) {
+fn adjust_expiries(reply: &mut QueryResult, point: kv::ReadPoint, now_ms: u64) {
     let adjust = |expires_at_ms: &mut u64| {
         *expires_at_ms = adjusted_expiry(*expires_at_ms, point, now_ms);
     };
     match reply {
-        Reply::Lease(Some(lease)) => adjust(&mut lease.expires_at_ms),
-        Reply::Leases(leases) => {
+        QueryResult::Lease(Some(lease)) => adjust(&mut lease.expires_at_ms),
+        QueryResult::Leases(leases) => {
             leases.iter_mut().for_each(|lease| adjust(&mut lease.expires_at_ms));
         }
-        Reply::Lock(lock) if lock.is_held() => adjust(&mut lock.expires_at_ms),
-        Reply::Locks(locks) => {
+        QueryResult::Lock(lock) if lock.is_held() => adjust(&mut lock.expires_at_ms),
+        QueryResult::Locks(locks) => {
             locks.iter_mut().for_each(|(_, lock)| adjust(&mut lock.expires_at_ms));
         }
         _ => {}
@@ -364,7 +357,7 @@ fn named_revision(spec: &ReadSpec, query: &Query) -> Revision {
 
 /// Runs `read` at one point: the requested one or the newest. If the newest is compacted before it
 /// was read, `read` runs again at a newer one.
-fn pinned<T>(
+fn read_at_one_point<T>(
     reader: &kv::Reader,
     at: ReadAt,
     read: impl Fn(kv::At) -> kv::Result<T>,
@@ -380,10 +373,11 @@ fn pinned<T>(
         };
         let (point, at_point) = match at {
             ReadAt::Newest | ReadAt::Unclaimed(_) => (newest, kv::At::Point(newest)),
-            ReadAt::Requested(Point { revision, clock_ms: 0 }) => {
-                (newest, kv::At::Revision(revision))
+            ReadAt::Requested(requested) if requested.clock_ms == 0 => {
+                (newest, kv::At::Revision(requested.revision))
             }
-            ReadAt::Requested(Point { revision, clock_ms }) => {
+            ReadAt::Requested(requested) => {
+                let (revision, clock_ms) = (requested.revision, requested.clock_ms);
                 let point = kv::ReadPoint { revision, clock_ms, ..newest };
                 (point, kv::At::Point(point))
             }
@@ -392,16 +386,16 @@ fn pinned<T>(
             Err(kv::Error::Compacted { .. }) if may_restart && restarts < RESTARTS_MAX => {
                 restarts += 1;
             }
-            answer => return answer.map(|answer| (point, answer)),
+            result => return result.map(|result| (point, result)),
         }
     }
 }
 
 /// Reads `query` from the storage engine. Blocks on the disk.
-fn read_engine(reader: &kv::Reader, at: kv::At, query: &Query) -> kv::Result<Reply> {
+fn read_engine(reader: &kv::Reader, at: kv::At, query: &Query) -> kv::Result<QueryResult> {
     match query {
-        Query::Get(key) => reader.get(key, at).map(Reply::Get),
-        Query::GetMany(keys) => reader.multi_get(keys, at).map(Reply::GetMany),
+        Query::Get(key) => reader.get(key, at).map(QueryResult::Get),
+        Query::GetMany(keys) => reader.multi_get(keys, at).map(QueryResult::GetMany),
         Query::Scan(scan) => {
             let request = kv::ScanRequest {
                 start: scan.start.clone(),
@@ -415,7 +409,7 @@ fn read_engine(reader: &kv::Reader, at: kv::At, query: &Query) -> kv::Result<Rep
             };
             let page = reader.scan(&request)?;
             let kv::Page { entries, resume, next_is_long, .. } = page;
-            Ok(Reply::Page(Page { entries, resume, next_is_long }))
+            Ok(QueryResult::Page(Page { entries, resume, next_is_long }))
         }
         Query::Lease { id, keys } => lease(reader, *id, *keys),
         Query::Leases(page) => {
@@ -425,41 +419,41 @@ fn read_engine(reader: &kv::Reader, at: kv::At, query: &Query) -> kv::Result<Rep
                 expires_at_ms: lease.expires_at_ms,
             };
             let found = reader.leases(LeaseId(page.after), page.limit as usize)?;
-            Ok(Reply::Leases(found.into_iter().map(listed).collect()))
+            Ok(QueryResult::Leases(found.into_iter().map(listed).collect()))
         }
-        Query::Lock(name) => reader.lock(name).map(Reply::Lock),
+        Query::Lock(name) => reader.lock(name).map(QueryResult::Lock),
         Query::Locks(page) => {
-            reader.locks(&page.prefix, &page.after, page.limit as usize).map(Reply::Locks)
+            reader.locks(&page.prefix, &page.after, page.limit as usize).map(QueryResult::Locks)
         }
         // With one more value of any length they still fit into a message between nodes.
-        Query::Versions(VersionsQuery { key, limit }) => {
-            reader.versions(key, *limit as usize, SCAN_PAGE_BYTES_MAX, at).map(Reply::Versions)
-        }
-        Query::Size(start) => reader.size(start, at).map(Reply::Size),
-        Query::Etcd(txn) => reader.etcd(txn, at).map(Reply::Etcd),
+        Query::Versions(VersionsQuery { key, limit }) => reader
+            .versions(key, *limit as usize, SCAN_PAGE_BYTES_MAX, at)
+            .map(QueryResult::Versions),
+        Query::Size(start) => reader.size(start, at).map(QueryResult::Size),
+        Query::Etcd(txn) => reader.etcd(txn, at).map(QueryResult::Etcd),
         Query::Unchanged(check) => {
-            let Point { revision, clock_ms } = check.since;
-            reader.is_unchanged(&check.keys, revision, clock_ms, at).map(Reply::Unchanged)
+            let (revision, clock_ms) = (check.since.revision, check.since.clock_ms);
+            reader.is_unchanged(&check.keys, revision, clock_ms, at).map(QueryResult::Unchanged)
         }
-        Query::Role(_) => Ok(Reply::Role),
+        Query::Role(_) => Ok(QueryResult::Role),
         // The engine knows no passwords.
-        Query::Authenticate { .. } => Ok(Reply::Token(None)),
+        Query::Authenticate { .. } => Ok(QueryResult::Token(None)),
     }
 }
 
-fn lease(reader: &kv::Reader, id: LeaseId, keys: bool) -> kv::Result<Reply> {
+fn lease(reader: &kv::Reader, id: LeaseId, keys: bool) -> kv::Result<QueryResult> {
     let lease = match keys {
         true => reader.lease_with_keys(id, REQUEST_BYTES_MAX)?,
         false => reader.lease(id)?.map(|info| (info, Vec::new())),
     };
-    let Some((info, found)) = lease else { return Ok(Reply::Lease(None)) };
+    let Some((info, found)) = lease else { return Ok(QueryResult::Lease(None)) };
     if found.iter().map(Bytes::len).sum::<usize>() > REQUEST_BYTES_MAX {
         let limit = REQUEST_BYTES_MAX as u64;
-        return Ok(Reply::Etcd(Err(kv::Refusal::ResultTooLarge { limit })));
+        return Ok(QueryResult::Etcd(Err(kv::Refusal::ResultTooLarge { limit })));
     }
     let ttl_ms = info.ttl_ms;
     let expires_at_ms = info.expires_at_ms;
-    Ok(Reply::Lease(Some(LeaseState { ttl_ms, expires_at_ms, keys: found, held: None })))
+    Ok(QueryResult::Lease(Some(LeaseState { ttl_ms, expires_at_ms, keys: found, held: None })))
 }
 
 #[cfg(test)]
@@ -475,8 +469,8 @@ mod tests {
         let put = EtcdOperation::Put(EtcdPut::default()).into();
         let txn =
             |success, failure| Query::Etcd(EtcdTxn { success, failure, ..EtcdTxn::default() });
-        let (now, then) = (ReadSpec::default(), Point { revision: Revision(5), clock_ms: 0 });
-        let then = ReadSpec { at: Some(then), ..ReadSpec::default() };
+        let (now, mut then) = (ReadSpec::default(), ReadSpec::default());
+        then.at.get_or_insert_default().revision = Revision(5);
         let named = |spec, query| named_revision(spec, &query).0;
         assert_eq!(named(&now, txn(vec![step(3), step(-1)], vec![step(7), put])), 7);
         assert_eq!(named(&now, txn(vec![step(0)], vec![])), 0);

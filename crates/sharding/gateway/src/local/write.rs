@@ -24,9 +24,9 @@ use holdfast_runtime::stages;
 use super::backup::is_fill;
 use super::bulk::{is_bulk, is_etcd};
 use super::epochs::logged_epoch;
-use super::{AUTHORIZATIONS_MAX, Executor, claimed, no_leader, stopped};
+use super::{AUTHORIZATIONS_MAX, Executor, claim_timeout, no_leader, stopped};
 use crate::auth::Identity;
-use crate::query::{Proposed, sorted};
+use crate::query::{CommandResult, refusal_to_error};
 use crate::topology::epoch_of;
 use crate::types::{ApiError, Header};
 
@@ -41,7 +41,7 @@ impl Executor {
         who: &Identity,
         command: &mut kv::Command,
         deadline: Deadline,
-    ) -> Result<Proposed, ApiError> {
+    ) -> Result<CommandResult, ApiError> {
         // Records the range for the log of slow requests.
         let _attempt = stages::attempt(replica.options().range.0, 0);
         // The commands of backups and restores have their own authorization, and no rate limit.
@@ -91,7 +91,7 @@ impl Executor {
         who: &Identity,
         command: &kv::Command,
         deadline: Deadline,
-    ) -> Result<Proposed, ApiError> {
+    ) -> Result<CommandResult, ApiError> {
         if let Some(leases) = renewals_of(command) {
             return self.renew(replica, leases, deadline).await;
         }
@@ -129,7 +129,7 @@ impl Executor {
             let _permit = if permit.is_none() { Some(acquire_permit().await?) } else { None };
             proposed = replica.propose_items(&bulk, deadline, &mut waited, recheck).await;
         }
-        self.note_wait(waited.time);
+        self.record_claim_wait(waited.time);
         let result = |outcome| match (&waited.error, outcome) {
             (Some(error), kv::Outcome::Refused(kv::Refusal::Claimed { .. })) => {
                 Err(self.proposal_error(range, ProposeError::clone(error), deadline))
@@ -137,11 +137,10 @@ impl Executor {
             (_, kv::Outcome::Refused(kv::Refusal::TooManyKeys { limit })) if is_etcd(command) => {
                 Err(self.too_many_keys(replica, limit))
             }
-            // `sorted` turns a rejection by the state machine into an error.
-            (_, outcome) => sorted(outcome),
+            (_, outcome) => refusal_to_error(outcome),
         };
         match proposed {
-            Ok(committed) => Ok(Proposed {
+            Ok(committed) => Ok(CommandResult {
                 header: Header {
                     revision: committed.point.revision,
                     clock_ms: committed.point.clock_ms,
@@ -161,7 +160,7 @@ impl Executor {
         replica: &Replica,
         leases: Vec<LeaseId>,
         deadline: Deadline,
-    ) -> Result<Proposed, ApiError> {
+    ) -> Result<CommandResult, ApiError> {
         match replica.renew(leases, deadline).await {
             Ok(renewed) => {
                 let header = Header {
@@ -177,7 +176,7 @@ impl Executor {
                     true => Err(ApiError::Split { epoch: epoch_of(replica).max(renewed.epoch) }),
                     false => Ok(kv::Outcome::Renewed(renewed.renewals)),
                 };
-                Ok(Proposed { header, items: vec![item] })
+                Ok(CommandResult { header, items: vec![item] })
             }
             Err(error) => Err(self.proposal_error(replica.options().range, error, deadline)),
         }
@@ -192,8 +191,8 @@ impl Executor {
             ProposeError::Overloaded { budget, retry_after } => {
                 ApiError::Overloaded { what: budget.to_owned(), retry_after }
             }
-            ProposeError::DiskFull => self.no_growth(range),
-            ProposeError::DiskBehind { retry_after } => self.disk_behind(range, retry_after),
+            ProposeError::DiskFull => self.out_of_space_error(range),
+            ProposeError::DiskBehind { retry_after } => self.slow_disk_error(range, retry_after),
             ProposeError::TooLarge { bytes, max } => ApiError::TooLarge {
                 what: "write size in bytes".to_owned(),
                 limit: max as u64,
@@ -204,7 +203,7 @@ impl Executor {
                 reason: reason.to_owned(),
                 deadline: deadline.has_passed(),
             },
-            ProposeError::Claimed => claimed(range),
+            ProposeError::Claimed => claim_timeout(range),
             ProposeError::GaveWay => ApiError::GaveWay,
             // The retry is authorized from the start, and reports the reason.
             ProposeError::Outdated => ApiError::NotReady(error.to_string()),
@@ -214,7 +213,7 @@ impl Executor {
     }
 
     /// Returns the reason why a range led by this node rejects writes that add data.
-    fn no_growth(&self, range: RangeId) -> ApiError {
+    fn out_of_space_error(&self, range: RangeId) -> ApiError {
         if let Some(error) = self.quota_used_up(range) {
             return error;
         }
@@ -229,7 +228,7 @@ impl Executor {
     }
 
     /// The reason why a range led by this node takes no writes until its disk has caught up.
-    fn disk_behind(&self, range: RangeId, retry_after: Duration) -> ApiError {
+    fn slow_disk_error(&self, range: RangeId, retry_after: Duration) -> ApiError {
         // Another node may lead already: this one learns of it only when its disk responds.
         if self.topology.local.is_leaving_for_room(range) {
             return ApiError::NotReady(format!(

@@ -159,7 +159,7 @@ impl ResponseMemory {
     /// Waits to reserve the largest response of a single read. The caller must hold no reservation.
     ///
     /// # Errors
-    /// As [`Self::answer_room`].
+    /// As [`Self::reserve_max_response`].
     pub(crate) async fn reserve_read(
         &self,
         keyspace: &str,

@@ -1,8 +1,8 @@
 //! *Folding*: lists keys like a directory, by replacing all keys with a common prefix by that
-//! prefix.
+//! prefix, as the delimiter of an S3 listing does.
 //!
 //! With the prefix `a/` and the delimiter `/`, the keys `a/b/1` and `a/b/2` are listed as the one
-//! *folder* `a/b/`. The keys in a folder are skipped, not read: a scan that meets the first of them
+//! *common prefix* `a/b/`. Its keys are skipped, not read: a scan that meets the first of them
 //! continues after the last one.
 
 use bytes::Bytes;
@@ -27,8 +27,8 @@ impl Folding {
         !self.delimiter.is_empty()
     }
 
-    /// Returns the folder of `key`, which ends with the delimiter; `None` if it is in none.
-    pub fn folder(&self, key: &Bytes) -> Option<Bytes> {
+    /// Returns the common prefix of `key`, which ends with the delimiter; `None` if it has none.
+    pub fn common_prefix(&self, key: &Bytes) -> Option<Bytes> {
         if !self.is_on() {
             return None;
         }
@@ -39,17 +39,18 @@ impl Folding {
     }
 }
 
-/// Returns the part of `rest` that comes after all keys of `folder` in the order of the scan.
-pub(crate) fn beyond(rest: &Interval, folder: &Bytes, reverse: bool) -> Interval {
+/// Returns the part of `rest` that comes after all keys of `common_prefix` in the order of the
+/// scan.
+pub(crate) fn skip_past_prefix(rest: &Interval, common_prefix: &Bytes, reverse: bool) -> Interval {
     if reverse {
-        let is_passed = !rest.end.is_empty() && rest.end <= *folder;
-        let end = if is_passed { rest.end.clone() } else { folder.clone() };
+        let is_passed = !rest.end.is_empty() && rest.end <= *common_prefix;
+        let end = if is_passed { rest.end.clone() } else { common_prefix.clone() };
         return Interval { start: rest.start.clone(), end };
     }
-    let after = Interval::prefix(folder).end;
+    let after = Interval::prefix(common_prefix).end;
     if after.is_empty() {
-        // No key sorts after the folder, and this interval holds none.
-        return Interval { start: folder.clone(), end: folder.clone() };
+        // No key sorts after the common prefix, and this interval holds none.
+        return Interval { start: common_prefix.clone(), end: common_prefix.clone() };
     }
     Interval { start: rest.start.clone().max(after), end: rest.end.clone() }
 }
@@ -60,15 +61,15 @@ mod tests {
 
     #[test]
     fn a_folder_ends_with_the_first_delimiter_behind_the_prefix() {
-        let folder = |prefix: &str, delimiter: &'static str, key: &'static str| {
-            Folding::new(prefix.as_bytes(), delimiter.into()).folder(&key.into())
+        let common_prefix = |prefix: &str, delimiter: &'static str, key: &'static str| {
+            Folding::new(prefix.as_bytes(), delimiter.into()).common_prefix(&key.into())
         };
-        assert_eq!(folder("", "/", "a/b/c"), Some("a/".into()));
-        assert_eq!(folder("a/", "/", "a/b/c"), Some("a/b/".into()));
-        assert_eq!(folder("a", "/", "a/b"), Some("a/".into()));
-        assert_eq!(folder("", "::", "a:b::c"), Some("a:b::".into()));
+        assert_eq!(common_prefix("", "/", "a/b/c"), Some("a/".into()));
+        assert_eq!(common_prefix("a/", "/", "a/b/c"), Some("a/b/".into()));
+        assert_eq!(common_prefix("a", "/", "a/b"), Some("a/".into()));
+        assert_eq!(common_prefix("", "::", "a:b::c"), Some("a:b::".into()));
         for (prefix, delimiter, key) in [("", "", "a/b"), ("a/", "/", "a/b"), ("a/", "/", "a/")] {
-            assert_eq!(folder(prefix, delimiter, key), None, "{prefix} {key}");
+            assert_eq!(common_prefix(prefix, delimiter, key), None, "{prefix} {key}");
         }
     }
 
@@ -78,14 +79,23 @@ mod tests {
             start: start.into(),
             end: end.into(),
         };
-        let folder = Bytes::from_static(b"b/");
-        assert_eq!(beyond(&interval("b/1", ""), &folder, false), interval("b0", ""));
-        assert_eq!(beyond(&interval("c", "d"), &folder, false), interval("c", "d"));
-        assert!(beyond(&interval("b/1", "b/9"), &folder, false).is_empty());
-        assert_eq!(beyond(&interval("a", ""), &folder, true), interval("a", "b/"));
-        assert_eq!(beyond(&interval("a", "a9"), &folder, true), interval("a", "a9"));
-        assert!(beyond(&interval("b/", "b/9"), &folder, true).is_empty());
+        let common_prefix = Bytes::from_static(b"b/");
+        assert_eq!(
+            skip_past_prefix(&interval("b/1", ""), &common_prefix, false),
+            interval("b0", "")
+        );
+        assert_eq!(
+            skip_past_prefix(&interval("c", "d"), &common_prefix, false),
+            interval("c", "d")
+        );
+        assert!(skip_past_prefix(&interval("b/1", "b/9"), &common_prefix, false).is_empty());
+        assert_eq!(skip_past_prefix(&interval("a", ""), &common_prefix, true), interval("a", "b/"));
+        assert_eq!(
+            skip_past_prefix(&interval("a", "a9"), &common_prefix, true),
+            interval("a", "a9")
+        );
+        assert!(skip_past_prefix(&interval("b/", "b/9"), &common_prefix, true).is_empty());
         let last = Bytes::from_static(b"\xff\xff");
-        assert!(beyond(&interval("a", ""), &last, false).is_empty());
+        assert!(skip_past_prefix(&interval("a", ""), &last, false).is_empty());
     }
 }

@@ -9,15 +9,15 @@
 //! * A *point* identifies one state of a range, by its revision and the clock for its TTLs. The
 //!   first chunk *pins* it, unless a resume token supplies it. Later chunks are read at that point,
 //!   from any replica that has reached it.
-//! * A *folder* stands for all keys with a common prefix up to a delimiter; see [`folding`].
+//! * With a delimiter, a *common prefix* such as `a/b/` stands for all its keys; see [`folding`].
 //!
 //! Example: range 1 has buffered `a, d`, and range 2 has buffered `b`. The page gets `a` and `b`.
 //! Range 2 must then be read again before `d` is returned, because it may hold `c`.
 //!
 //! Ranges run out of entries at about the same time, so all that are low are read in one round.
-//! Chunks begin small and grow with the scan, which may be abandoned after any page. Each folder
-//! can require another read of every range, so a page with folders may end before it is full. If a
-//! range splits, both halves continue at its point and after its last key.
+//! Chunks begin small and grow with the scan, which may be abandoned after any page. Each common
+//! prefix can require another read of every range, so a page with common prefixes may end before it
+//! is full. If a range splits, both halves continue at its point and after its last key.
 //!
 //! Memory: every range buffers one chunk. The more ranges there are, the smaller the chunks. A
 //! value that is longer than a chunk is read only when it is the next one of all ranges.
@@ -36,13 +36,13 @@ use holdfast_model::limits::{SCAN_PAGE_BYTES_MAX, SCAN_PAGE_KEYS_MAX};
 use holdfast_model::{KeyspaceId, RangeId, Span, millis, position};
 use holdfast_runtime::Deadline;
 
-use crate::query::{Page, Query, ReadResponse, ReadSpec, Reply, ScanQuery, query_limit};
+use crate::query::{Page, Query, QueryResult, ReadResponse, ReadSpec, ScanQuery, query_limit};
 use crate::router::{Router, fan_out};
 use crate::timing::RequestTimer;
 use crate::token::{Kind, SpanPosition, Token};
-use crate::topology::{Locator, Part, Topology, no_keyspace};
+use crate::topology::{Locator, RangeSpan, Topology, no_keyspace};
 use crate::types::{ApiError, Call, Header, Point, ReadLevel, ReadOptions, Scan, Staleness};
-pub(crate) use folding::{Folding, beyond};
+pub(crate) use folding::{Folding, skip_past_prefix};
 
 /// Minimum number of keys of a chunk, so that many ranges do not mean many round trips per key.
 const CHUNK_KEYS_MIN: usize = 16;
@@ -91,10 +91,10 @@ pub(crate) async fn read_interval(
         page_keys: limit + 1,
         ..Scan::default()
     };
-    let mut merge = Merge::new(&scan, cursors, SCAN_PAGE_BYTES_MAX);
+    let mut merge = MergingScan::new(&scan, cursors, SCAN_PAGE_BYTES_MAX);
     let (mut entries, mut bytes) = (Vec::new(), 0);
-    while !merge.is_over() {
-        for entry in merge.fill(call, Source { router, timer: None }, true).await?.entries {
+    while !merge.is_finished() {
+        for entry in merge.fill(call, ScanContext { router, timer: None }, true).await?.entries {
             bytes += entry.weight();
             if entries.len() == limit || bytes > bytes_max {
                 return Ok((entries, true));
@@ -113,7 +113,7 @@ pub(crate) fn replaced(keyspace: &str) -> ApiError {
 
 /// The services that a merge reads with.
 #[derive(Clone, Copy)]
-pub(crate) struct Source<'a> {
+pub(crate) struct ScanContext<'a> {
     pub router: &'a Router,
     /// Needed only for [`Cursor::now_ms`].
     pub timer: Option<&'a RequestTimer>,
@@ -123,7 +123,7 @@ pub(crate) struct Source<'a> {
 #[derive(Clone)]
 pub(crate) struct Cursor {
     /// The range, with its span of the hash ring.
-    pub part: Part,
+    pub range_span: RangeSpan,
     /// Set by the first chunk, or by the resume token.
     pub pinned: Option<Point>,
     /// The range's time when its last chunk was read, and this node's monotonic time then.
@@ -133,30 +133,38 @@ pub(crate) struct Cursor {
     /// The interval that is still to be read; `None` = nothing.
     rest: Option<Interval>,
     /// Whether the next entry, at the beginning of `rest`, was left out because it is long.
-    long: Long,
+    long_entry: LongEntry,
 }
 
 /// The state of a *long* entry, one that is larger than a whole chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Long {
+enum LongEntry {
     /// No such entry is known.
     No,
     /// The entry is not read until it is the next one.
-    Waits,
+    Deferred,
     /// The entry is the next one in the order of all ranges.
     Wanted,
 }
 
 impl Cursor {
-    pub(crate) fn new(part: Part, pinned: Option<Point>, rest: &Interval) -> Self {
+    pub(crate) fn new(range_span: RangeSpan, pinned: Option<Point>, rest: &Interval) -> Self {
         let rest = (!rest.is_empty()).then(|| rest.clone());
-        Self { part, pinned, clock: None, buffer: VecDeque::new(), rest, long: Long::No }
+        Self {
+            range_span,
+            pinned,
+            clock: None,
+            buffer: VecDeque::new(),
+            rest,
+            long_entry: LongEntry::No,
+        }
     }
 
     /// Returns a cursor for each of `ranges` that owns part of a span of the token.
-    pub(crate) fn resumed(ranges: &[Part], rest: &Interval, token: &Token) -> Vec<Self> {
-        let resumed =
-            |part: &Part| Some(Self::new(*part, Some(token.point_at(part.span.start)?), rest));
+    pub(crate) fn resumed(ranges: &[RangeSpan], rest: &Interval, token: &Token) -> Vec<Self> {
+        let resumed = |range_span: &RangeSpan| {
+            Some(Self::new(*range_span, Some(token.point_at(range_span.span.start)?), rest))
+        };
         ranges.iter().filter_map(resumed).collect()
     }
 
@@ -173,22 +181,25 @@ impl Cursor {
         seen.sort_unstable_by_key(|seen| seen.span.start);
         let token = Token { kind: Kind::Scan, fingerprint: 0, last_key: None, seen };
         let (name, id) = keyspace;
-        let ranges = router.plan(call, name, RangeId(0), None, Some(&token)).await?;
-        if ranges.iter().any(|part| part.keyspace != id) {
+        let ranges = router.plan_ranges(call, name, RangeId(0), None, Some(&token)).await?;
+        if ranges.iter().any(|range_span| range_span.keyspace != id) {
             return Err(replaced(name));
         }
         Ok(Self::resumed(&ranges, interval, &token))
     }
 
     /// Whether another chunk has to be read to know the next entry.
-    fn is_dry(&self) -> bool {
-        self.buffer.is_empty() && self.rest.is_some() && self.long != Long::Waits
+    fn needs_refill(&self) -> bool {
+        self.buffer.is_empty() && self.rest.is_some() && self.long_entry != LongEntry::Deferred
     }
 
     /// Returns the bytes that the buffer lacks of a chunk of this size, if it is less than half
     /// full and more can be read.
     fn lacking_bytes(&self, keys_max: usize, bytes_max: usize) -> Option<usize> {
-        if self.rest.is_none() || self.long != Long::No || self.buffer.len() >= keys_max / 2 {
+        if self.rest.is_none()
+            || self.long_entry != LongEntry::No
+            || self.buffer.len() >= keys_max / 2
+        {
             return None;
         }
         let bytes: usize = self.buffer.iter().map(kv::Entry::weight).sum();
@@ -197,18 +208,19 @@ impl Cursor {
 
     /// The sort key of the next entry, if it is known. In reverse, a long entry is just before it.
     fn next_sort_key(&self, reverse: bool) -> Option<&Bytes> {
-        let rest = self.rest.as_ref().filter(|_| self.long != Long::No);
-        let long = rest.map(|rest| if reverse { &rest.end } else { &rest.start });
-        self.buffer.front().map(|entry| &entry.key).or(long)
+        let rest = self.rest.as_ref().filter(|_| self.long_entry != LongEntry::No);
+        let long_entry = rest.map(|rest| if reverse { &rest.end } else { &rest.start });
+        self.buffer.front().map(|entry| &entry.key).or(long_entry)
     }
 
-    /// Returns the folder of the next entry, if it is in one. A long entry is not read for that.
-    fn next_folder(&self, folding: &Folding, reverse: bool) -> Option<Bytes> {
+    /// Returns the common prefix of the next entry, if it has one. A long entry is not read for
+    /// that.
+    fn next_common_prefix(&self, folding: &Folding, reverse: bool) -> Option<Bytes> {
         let place = self.next_sort_key(reverse).filter(|_| folding.is_on())?;
         // In reverse, the sort key of a long entry is the successor of its key.
         let is_behind = reverse && self.buffer.is_empty();
         let key_bytes = place.len().saturating_sub(usize::from(is_behind));
-        folding.folder(&place.slice(..key_bytes))
+        folding.common_prefix(&place.slice(..key_bytes))
     }
 
     pub(crate) fn is_done(&self) -> bool {
@@ -222,48 +234,48 @@ impl Cursor {
         range_ms.saturating_add(since)
     }
 
-    /// Leaves out the keys of `folder`, read or not.
-    fn skip(&mut self, folder: &Bytes, reverse: bool) {
-        while self.buffer.front().is_some_and(|entry| entry.key.starts_with(folder)) {
+    /// Leaves out the keys of `common_prefix`, read or not.
+    fn skip(&mut self, common_prefix: &Bytes, reverse: bool) {
+        while self.buffer.front().is_some_and(|entry| entry.key.starts_with(common_prefix)) {
             self.buffer.pop_front();
         }
         let Some(rest) = self.rest.take() else { return };
-        let left = beyond(&rest, folder, reverse);
+        let left = skip_past_prefix(&rest, common_prefix, reverse);
         if left != rest {
-            self.long = Long::No;
+            self.long_entry = LongEntry::No;
         }
         self.rest = (!left.is_empty()).then_some(left);
     }
 }
 
 /// The page that is being filled.
-pub(crate) struct Filling {
+pub(crate) struct PageBuilder {
     pub entries: Vec<kv::Entry>,
     pub prefixes: Vec<Bytes>,
     bytes: usize,
-    /// The folder at the end of the page; `None` if the last entry comes after it.
-    folder: Option<Bytes>,
+    /// The common prefix at the end of the page; `None` if the last entry comes after it.
+    common_prefix: Option<Bytes>,
 }
 
-impl Filling {
+impl PageBuilder {
     fn len(&self) -> usize {
         self.entries.len() + self.prefixes.len()
     }
 
-    /// The last key or folder of the page.
+    /// The last key or common prefix of the page.
     pub(crate) fn last(&self) -> Option<Bytes> {
-        self.folder.clone().or_else(|| self.entries.last().map(|entry| entry.key.clone()))
+        self.common_prefix.clone().or_else(|| self.entries.last().map(|entry| entry.key.clone()))
     }
 }
 
 /// A merge in progress.
-pub(crate) struct Merge {
+pub(crate) struct MergingScan {
     keyspace: String,
     read: ReadOptions,
     keys_only: bool,
     reverse: bool,
     folding: Folding,
-    /// Whether the last chunk of a range ended in a folder, or might have.
+    /// Whether the last chunk of a range ended in a common prefix, or might have.
     was_folded: bool,
     /// In ring order.
     pub cursors: Vec<Cursor>,
@@ -281,7 +293,7 @@ pub(crate) struct Merge {
     pub staleness: Option<Staleness>,
 }
 
-impl Merge {
+impl MergingScan {
     /// Begins the merge for `request`, whose `page_keys` must not be 0.
     pub(crate) fn new(request: &Scan, cursors: Vec<Cursor>, page_bytes: usize) -> Self {
         let folding = Folding::new(&request.prefix, request.delimiter.clone());
@@ -303,7 +315,7 @@ impl Merge {
         }
     }
 
-    pub(crate) fn is_over(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         self.left == 0 || self.cursors.iter().all(Cursor::is_done)
     }
 
@@ -311,30 +323,32 @@ impl Merge {
     pub(crate) async fn pin(
         &mut self,
         call: &Call,
-        source: Source<'_>,
+        context: ScanContext<'_>,
         mut is_admitted: bool,
     ) -> Result<(), ApiError> {
-        while self.cursors.iter().any(|cursor| cursor.pinned.is_none() && cursor.is_dry()) {
-            is_admitted |= self.refill(call, source, is_admitted).await?;
+        while self.cursors.iter().any(|cursor| cursor.pinned.is_none() && cursor.needs_refill()) {
+            is_admitted |= self.refill(call, context, is_admitted).await?;
         }
         Ok(())
     }
 
-    /// Returns the next page, with at least one entry unless nothing is left. A page with folders
-    /// takes at most about half of the remaining time, and ends early at the keyspace's rate limit.
+    /// Returns the next page, with at least one entry unless nothing is left. A page with common
+    /// prefixes takes at most about half of the remaining time, and ends early at the keyspace's
+    /// rate limit.
     pub(crate) async fn fill(
         &mut self,
         call: &Call,
-        source: Source<'_>,
+        context: ScanContext<'_>,
         mut is_admitted: bool,
-    ) -> Result<Filling, ApiError> {
-        let patience = Deadline::after(call.deadline.remaining() / 2);
+    ) -> Result<PageBuilder, ApiError> {
+        let soft_deadline = Deadline::after(call.deadline.remaining() / 2);
         let bytes = PAGE_HEAD_BYTES + self.cursors.len() * PAGE_RANGE_BYTES;
-        let mut page = Filling { entries: Vec::new(), prefixes: Vec::new(), bytes, folder: None };
+        let mut page =
+            PageBuilder { entries: Vec::new(), prefixes: Vec::new(), bytes, common_prefix: None };
         loop {
             let is_continuation = is_admitted && (page.len() == 0 || !self.folding.is_on());
             let ranges = self.cursors.len();
-            let refilled = self.refill(call, source, is_continuation).await;
+            let refilled = self.refill(call, context, is_continuation).await;
             page.bytes += (self.cursors.len() - ranges) * PAGE_RANGE_BYTES;
             match refilled {
                 Ok(has_read) => is_admitted |= has_read,
@@ -342,8 +356,8 @@ impl Merge {
                 Err(error) => return Err(error),
             }
             let full = self.take(&mut page);
-            let is_late = self.folding.is_on() && page.len() > 0 && patience.has_passed();
-            if full || is_late || self.is_over() {
+            let is_late = self.folding.is_on() && page.len() > 0 && soft_deadline.has_passed();
+            if full || is_late || self.is_finished() {
                 break;
             }
         }
@@ -353,7 +367,7 @@ impl Merge {
     /// Moves entries to the page in order, as long as the next entry of every range is known.
     /// Returns true if the page is full. An encoded page stays below its limit, which is the
     /// largest message that most gRPC clients accept.
-    fn take(&mut self, page: &mut Filling) -> bool {
+    fn take(&mut self, page: &mut PageBuilder) -> bool {
         let folding = self.folding.clone();
         let reverse = self.reverse;
         self.was_folded = false;
@@ -364,12 +378,12 @@ impl Merge {
             }
             let next = self.order.first().map(|index| &mut self.cursors[*index]);
             let Some(next) = next.filter(|next| is_known && !next.is_done()) else { return false };
-            let folder = next.next_folder(&folding, reverse);
-            let (key_bytes, value_bytes) = match (&folder, next.buffer.front()) {
-                (Some(folder), _) => (folder.len(), 0),
+            let common_prefix = next.next_common_prefix(&folding, reverse);
+            let (key_bytes, value_bytes) = match (&common_prefix, next.buffer.front()) {
+                (Some(common_prefix), _) => (common_prefix.len(), 0),
                 (None, Some(head)) => (head.key.len(), head.value.len()),
                 (None, None) => {
-                    next.long = Long::Wanted;
+                    next.long_entry = LongEntry::Wanted;
                     return false;
                 }
             };
@@ -380,18 +394,18 @@ impl Merge {
             }
             page.bytes += weight;
             self.left -= 1;
-            if let Some(folder) = &folder {
-                self.cursors.iter_mut().for_each(|cursor| cursor.skip(folder, reverse));
+            if let Some(common_prefix) = &common_prefix {
+                self.cursors.iter_mut().for_each(|cursor| cursor.skip(common_prefix, reverse));
                 self.was_folded = true;
-                page.prefixes.push(folder.clone());
+                page.prefixes.push(common_prefix.clone());
                 is_known = self.sort();
             } else {
                 page.entries.extend(next.buffer.pop_front());
                 self.taken += 1;
-                is_known = !next.is_dry();
+                is_known = !next.needs_refill();
                 self.sort_first();
             }
-            page.folder = folder;
+            page.common_prefix = common_prefix;
         }
     }
 
@@ -401,7 +415,7 @@ impl Merge {
         order.extend(order.len()..cursors.len());
         let place = |index: &usize| cursors[*index].next_sort_key(*reverse);
         order.sort_by(|a, b| compare(place(a), place(b), *reverse));
-        !cursors.iter().any(Cursor::is_dry)
+        !cursors.iter().any(Cursor::needs_refill)
     }
 
     /// Restores the order after the first range has advanced, by binary search.
@@ -434,14 +448,14 @@ impl Merge {
     /// Returns the ranges to read, each with its index and the limits of its chunk: those whose
     /// next entry is unknown, and with them those that are low.
     fn wanted(&self) -> Vec<(usize, usize, usize)> {
-        if !self.cursors.iter().any(Cursor::is_dry) {
+        if !self.cursors.iter().any(Cursor::needs_refill) {
             return Vec::new();
         }
         let (keys_max, bytes_max) = self.chunk_size();
         let wanted = |(index, cursor): (usize, &Cursor)| {
-            let bytes = match cursor.is_dry() {
+            let bytes = match cursor.needs_refill() {
                 true => bytes_max,
-                // The next folder may skip what is read ahead.
+                // The next common prefix may skip what is read ahead.
                 false if self.was_folded => return None,
                 false => cursor.lacking_bytes(keys_max, bytes_max)?,
             };
@@ -452,14 +466,14 @@ impl Merge {
 
     /// Reads the next chunk of every [wanted](Self::wanted) range, concurrently. Returns whether
     /// any was read. If so, reads that the keyspace's rate limit rejected are left to the next
-    /// attempt, unless they belong to a page that `is_admitted`.
+    /// attempt, unless they belong to a page that `passed_rate_limit`.
     async fn refill(
         &mut self,
         call: &Call,
-        source: Source<'_>,
+        context: ScanContext<'_>,
         is_admitted: bool,
     ) -> Result<bool, ApiError> {
-        let Source { router, timer } = source;
+        let ScanContext { router, timer } = context;
         let count = self.cursors.len().max(1);
         let mut level = None;
         let reads = self.wanted().into_iter().map(|(index, limit, bytes_max)| {
@@ -471,18 +485,20 @@ impl Merge {
                 limit: query_limit(limit),
                 bytes_max: bytes_max as u64,
                 // With a single range, only one long entry is in memory at a time. One that may be
-                // in a folder may not be needed.
-                spares_long: (count > 1 || self.was_folded) && cursor.long != Long::Wanted,
+                // in a common prefix may not be needed.
+                spares_long: (count > 1 || self.was_folded)
+                    && cursor.long_entry != LongEntry::Wanted,
                 keys_only: self.keys_only,
                 reverse: self.reverse,
             });
-            let place = Locator::Part { keyspace: &self.keyspace, part: cursor.part };
+            let place =
+                Locator::RangeSpan { keyspace: &self.keyspace, range_span: cursor.range_span };
             let spec = match cursor.pinned {
                 None => {
                     let (topology, read) = (router.topology(), &self.read);
                     let level = *level.get_or_insert_with(|| topology.level_of(place, read));
-                    let spec = topology.spec_at_level(place, read, level, None);
-                    ReadSpec { is_admitted, is_one_of_many: count > 1, ..spec }
+                    let spec = topology.read_spec_at_level(place, read, level, None);
+                    ReadSpec { is_admitted, is_multi_range: count > 1, ..spec }
                 }
                 // An empty range at revision 0 has no point to read at, nor anything to return.
                 pinned => ReadSpec {
@@ -521,10 +537,10 @@ impl Merge {
         error: ApiError,
     ) -> Result<(), ApiError> {
         let Some(whole) = self.cursors.get(index).cloned() else { return Err(error) };
-        let halves = topology.divide(&self.keyspace, whole.part, &error).ok_or(error)?;
-        let half = |part: Part| {
-            let mut half = Cursor { part, long: Long::No, ..whole.clone() };
-            half.buffer.retain(|entry| part.span.contains(position(&entry.key)));
+        let halves = topology.divide(&self.keyspace, whole.range_span, &error).ok_or(error)?;
+        let half = |range_span: RangeSpan| {
+            let mut half = Cursor { range_span, long_entry: LongEntry::No, ..whole.clone() };
+            half.buffer.retain(|entry| range_span.span.contains(position(&entry.key)));
             half
         };
         self.cursors.splice(index..=index, halves.into_iter().map(half));
@@ -538,7 +554,7 @@ impl Merge {
         // A node of an earlier release does not report the time.
         let now_ms = served.now_ms.max(served.header.clock_ms);
         cursor.clock = (served.now_ms > 0).then_some((now_ms, at));
-        cursor.part = cursor.part.begun();
+        cursor.range_span = cursor.range_span.after_first_response();
         if cursor.pinned.is_none() {
             cursor.pinned = Some(served.point());
             self.staleness = match (self.staleness, served.staleness) {
@@ -552,7 +568,7 @@ impl Merge {
             let clock_ms = pinned.clock_ms;
             self.header = Some(Header { revision, clock_ms, ..served.header });
         }
-        let Reply::Page(Page { entries, resume, next_is_long }) = served.reply else {
+        let QueryResult::Page(Page { entries, resume, next_is_long }) = served.reply else {
             return Err(ApiError::unexpected("scan", &served.reply));
         };
         let rest = cursor.rest.take().unwrap_or_default();
@@ -561,7 +577,7 @@ impl Merge {
             false => Interval { start: key, end: rest.end },
         });
         cursor.buffer.extend(entries);
-        cursor.long = if next_is_long { Long::Waits } else { Long::No };
+        cursor.long_entry = if next_is_long { LongEntry::Deferred } else { LongEntry::No };
         Ok(())
     }
 }

@@ -84,9 +84,9 @@ impl Authorizer {
             Some(kv::Operation::Import(import)) => !import.after.is_empty() && import.is_blank(),
             _ => false,
         };
-        // `rules_of_cluster` returns the cluster's users and roles, or `None` if they do not
+        // `cluster_rules` returns the cluster's users and roles, or `None` if they do not
         // restrict the caller. In that case, the caller may query the cursor.
-        if self.rules_of_cluster(who)?.is_none() && command.items.iter().all(asks_for_cursor) {
+        if self.cluster_rules(who)?.is_none() && command.items.iter().all(asks_for_cursor) {
             return Ok(());
         }
         self.allow_whole(replica, who, Verb::Admin)
@@ -101,7 +101,7 @@ impl Authorizer {
         if who.tenant().is_some() {
             return Err(ApiError::PermissionDenied);
         }
-        if let Some(rules) = self.rules_of_cluster(who)? {
+        if let Some(rules) = self.cluster_rules(who)? {
             let keyspace = &self.keyspace_of(replica.options().range)?;
             return rules.judge(who, Access::In { keyspace, verb, keys: Keys::None });
         }

@@ -18,7 +18,7 @@ use holdfast_runtime::Deadline;
 
 use super::Authorizer;
 use crate::auth::{Access, Identity, Keys, Verb};
-use crate::disk::Effort;
+use crate::disk::ReadKind;
 use crate::roles::Rules;
 use crate::types::ApiError;
 
@@ -41,7 +41,7 @@ impl Authorizer {
                 continue;
             }
             let read = move |reader: &kv::Reader| reader.lease_owner(id);
-            let owner = self.disk.read_disk(Effort::Lookup, deadline, reader, read).await?;
+            let owner = self.disk.read_disk(ReadKind::Lookup, deadline, reader, read).await?;
             let owner = std::str::from_utf8(&owner).unwrap_or_default();
             if owner.is_empty() || owner == who.name() {
                 continue;

@@ -82,7 +82,7 @@ impl Authorizer {
     /// Identifies the caller of a forwarded watch or lock wait. The other node has authenticated
     /// it, but deleting its API key must later cancel the request here. So this node's users must
     /// be at least as recent as the other node's, which are at `users_revision`.
-    pub(crate) fn caller_for_long(
+    pub(crate) fn identify_long_lived_caller(
         &self,
         caller: Identity,
         users_revision: u64,
@@ -97,7 +97,7 @@ impl Authorizer {
 
     /// Returns the user name to forward to other nodes as authenticated. It is empty if the
     /// caller's credential has been revoked, which can happen during a stream.
-    pub(crate) fn vouched<'a>(&self, who: &'a Identity) -> &'a str {
+    pub(crate) fn authenticated_name<'a>(&self, who: &'a Identity) -> &'a str {
         if who.name().is_empty() {
             return "";
         }
@@ -123,7 +123,7 @@ impl Authorizer {
     /// is none of them, or if this node has no replica of the keyspace, which is needed to find
     /// out.
     fn user_of_keyspace(&self, identity: &Identity, keyspace: &str) -> Option<String> {
-        if !self.may_ask_keyspace(identity, keyspace) {
+        if !self.may_be_keyspace_user(identity, keyspace) {
             return None;
         }
         let range = self.topology.resolve(self.topology.only_range(keyspace).ok()?).ok()?.range;
@@ -132,14 +132,14 @@ impl Authorizer {
     }
 
     /// Checks an access by the rules of the cluster.
-    pub(crate) fn permit(&self, who: &Identity, access: Access<'_>) -> Result<(), ApiError> {
+    pub(crate) fn authorize(&self, who: &Identity, access: Access<'_>) -> Result<(), ApiError> {
         if who.is_system() {
             return Ok(());
         }
         if let Access::In { keyspace: SYSTEM_KEYSPACE, .. } = access {
             return Err(ApiError::PermissionDenied);
         }
-        if self.is_open() && who.tenant().is_none() {
+        if self.allows_everyone() && who.tenant().is_none() {
             return Ok(());
         }
         match self.known_rules(who)?.as_deref() {
@@ -150,7 +150,7 @@ impl Authorizer {
 
     /// Whether every caller may do everything. Each request is authorized several times, so this
     /// must be cheap in a cluster without users: it costs three plain loads.
-    pub(crate) fn is_open(&self) -> bool {
+    pub(crate) fn allows_everyone(&self) -> bool {
         self.roles.are_open(self.topology.map.revision())
     }
 
@@ -182,17 +182,21 @@ impl Authorizer {
         keyspace: &str,
         keys: Keys<'_>,
     ) -> Result<(), ApiError> {
-        match self.permit(&call.identity, Access::In { keyspace, verb, keys }) {
+        match self.authorize(&call.identity, Access::In { keyspace, verb, keys }) {
             // Such a keyspace has no locks.
             Err(error) if error.is_about_caller() && verb != Verb::Lock => {
-                if self.may_ask_keyspace(&call.identity, keyspace) { Ok(()) } else { Err(error) }
+                if self.may_be_keyspace_user(&call.identity, keyspace) {
+                    Ok(())
+                } else {
+                    Err(error)
+                }
             }
             judged => judged,
         }
     }
 
     /// Whether `keyspace` can have users of its own, and `who` be one of them.
-    pub(crate) fn may_ask_keyspace(&self, who: &Identity, keyspace: &str) -> bool {
+    pub(crate) fn may_be_keyspace_user(&self, who: &Identity, keyspace: &str) -> bool {
         let map = self.topology.map.peek();
         let is_orphan = || map.keyspace(keyspace).is_ok_and(|known| self.is_orphan(&map, known));
         self.topology.is_etcd(keyspace) && !who.is_foreign_to(keyspace) && !is_orphan()
@@ -225,14 +229,16 @@ impl Authorizer {
         let map = self.topology.map.peek();
         let has_owner = map.keyspace(keyspace).is_ok_and(|known| map.owner(known.id).is_some());
         match has_owner || self.roles.tenants().has(keyspace) {
-            true => self.permit(who, Access::In { keyspace, verb: Verb::Admin, keys: Keys::None }),
+            true => {
+                self.authorize(who, Access::In { keyspace, verb: Verb::Admin, keys: Keys::None })
+            }
             false => Ok(()),
         }
     }
 
     /// Allows changes to the cluster as a whole.
-    pub(crate) fn administer(&self, call: &Call) -> Result<(), ApiError> {
-        self.permit(&call.identity, Access::Administer)
+    pub(crate) fn require_cluster_admin(&self, call: &Call) -> Result<(), ApiError> {
+        self.authorize(&call.identity, Access::Administer)
     }
 
     /// Allows changes to the keyspace of a range by the rules of the cluster alone, which takes no
@@ -241,27 +247,27 @@ impl Authorizer {
         match self.topology.keyspace_of_range(range).filter(|keyspace| keyspace != SYSTEM_KEYSPACE)
         {
             Some(keyspace) => self.allow(call, Verb::Admin, &keyspace, Keys::None),
-            None => self.administer(call),
+            None => self.require_cluster_admin(call),
         }
     }
 
     /// Whether a caller may know of a keyspace: whether it may do anything there.
-    pub(crate) fn sees(&self, who: &Identity, keyspace: &str) -> bool {
+    pub(crate) fn may_see_keyspace(&self, who: &Identity, keyspace: &str) -> bool {
         let access = Access::In { keyspace, verb: Verb::Any, keys: Keys::None };
-        keyspace == SYSTEM_KEYSPACE || self.permit(who, access).is_ok()
+        keyspace == SYSTEM_KEYSPACE || self.authorize(who, access).is_ok()
     }
 
     /// The kind of a keyspace; `None` if the caller may not know of it, or this node does not.
     pub(crate) fn kind_for(&self, call: &Call, keyspace: &str) -> Option<KeyspaceKind> {
         let kind = self.topology.kind_of(keyspace).ok()?;
-        self.sees(&call.identity, keyspace).then_some(kind)
+        self.may_see_keyspace(&call.identity, keyspace).then_some(kind)
     }
 
     /// Whether this node's replica of an etcd keyspace admits `who`.
     pub(crate) fn has_user(&self, who: &Identity, keyspace: &str) -> bool {
         let target =
             self.topology.etcd_range(keyspace).and_then(|locator| self.topology.resolve(locator));
-        let replica = target.ok().and_then(|target| self.topology.voter(target.range));
+        let replica = target.ok().and_then(|target| self.topology.local_voter(target.range));
         replica.is_some_and(|replica| self.allow_role(&replica, who, RequiredRole::User).is_ok())
     }
 }

@@ -4,7 +4,7 @@
 //! keyspace's own users, and the keys of leases.
 //!
 //! A `Verb` is a kind of permission, and `Verb::Any` is satisfied by any of them. `allow` checks
-//! one for the caller in `Call`.
+//! one for the caller of a request.
 
 use bytes::Bytes;
 use holdfast_kv as kv;

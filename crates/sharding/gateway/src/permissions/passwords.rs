@@ -69,7 +69,7 @@ impl Authorizer {
     }
 
     /// Makes a token for a user of the cluster; `None` if the password is wrong.
-    pub(crate) async fn token_of_cluster(
+    pub(crate) async fn log_in_to_cluster(
         &self,
         call: &Call,
         name: &str,
@@ -79,7 +79,7 @@ impl Authorizer {
             let text = "authentication is not enabled, so every client has full access";
             ApiError::FailedPrecondition(text.into())
         };
-        let rules = self.rules_of_cluster(&call.identity)?.ok_or_else(without_users)?;
+        let rules = self.cluster_rules(&call.identity)?.ok_or_else(without_users)?;
         let caller = Caller { range: RangeId(0), name, address: call.identity.address() };
         let pool = &self.password_pool;
         let entropy = &*self.entropy;

@@ -37,16 +37,16 @@ impl Authorizer {
     /// Returns the earliest time at which `who` may learn that a request that starts now is
     /// rejected; `None` if there is no such limit.
     #[inline]
-    pub(crate) fn refused_from(&self, who: &Identity) -> Option<Deadline> {
-        // Not if everyone may do everything (`is_open`), or if the credentials cannot be those of a
-        // keyspace's own user.
-        let may_query_replicas = !self.is_open() && who.may_be_of_keyspace();
+    pub(crate) fn reject_not_before(&self, who: &Identity) -> Option<Deadline> {
+        // Not if everyone may do everything, or if the credentials cannot be those of a keyspace's
+        // own user.
+        let may_query_replicas = !self.allows_everyone() && who.may_be_of_keyspace();
         may_query_replicas.then(|| Deadline::after(REPLICA_LATENCY))
     }
 
     /// Returns the error of a finished request. If it is an authentication or authorization error,
     /// this first waits until `from`, and then for a random time.
-    pub(crate) fn refuse(
+    pub(crate) fn delay_rejection(
         &self,
         error: ApiError,
         from: Option<Deadline>,
@@ -65,9 +65,9 @@ impl Authorizer {
         })
     }
 
-    /// Runs `call`, and passes its error through [`Self::refuse`].
+    /// Runs `call`, and passes its error through [`Self::delay_rejection`].
     #[inline]
-    pub(crate) fn delay_refusal<'a, T>(
+    pub(crate) fn with_rejection_delay<'a, T>(
         &'a self,
         call: impl Future<Output = Result<T, ApiError>> + Send + 'a,
         from: Option<Deadline>,
@@ -93,7 +93,7 @@ impl<T, F: Future<Output = Result<T, ApiError>>> Future for Delayed<'_, F> {
         loop {
             let wait = match self.as_mut().project() {
                 Step::Running { call, authorizer, from } => match ready!(call.poll(context)) {
-                    Err(error) => authorizer.refuse(error, *from),
+                    Err(error) => authorizer.delay_rejection(error, *from),
                     result => return Poll::Ready(result),
                 },
                 Step::Failed { wait } => return wait.as_mut().poll(context).map(Err),

@@ -40,8 +40,8 @@ use tokio::sync::watch::Receiver;
 use super::Authorizer;
 use super::lease_owners::is_foreign;
 use crate::auth::{Access, Identity, Keys, Verb};
-use crate::disk::{Effort, engine_error};
-use crate::query::{LEASE_KEYS_TOGETHER, Query, Reply};
+use crate::disk::{ReadKind, engine_error};
+use crate::query::{LEASE_KEYS_TOGETHER, Query, QueryResult};
 use crate::roles::Rules;
 use crate::types::{ApiError, RequiredRole};
 
@@ -87,9 +87,9 @@ impl Authorizer {
         let caller = self.checked_caller(range, &auth, who)?;
         if let Some(caller) = &caller {
             // A transaction may have no steps, so first require some permission in the keyspace.
-            // `may_in_cluster` applies only the cluster's roles, and passes if the keyspace's own
-            // users decide.
-            caller.may_in_cluster(Verb::Any, Keys::None)?;
+            // `check_cluster_rules` applies only the cluster's roles, and passes if the keyspace's
+            // own users decide.
+            caller.check_cluster_rules(Verb::Any, Keys::None)?;
             for operation in command.items.iter().filter_map(|item| item.operation.as_ref()) {
                 caller.operation(operation)?;
                 let leases = caller.leases(operation);
@@ -97,7 +97,7 @@ impl Authorizer {
                     // Using a lease requires write access to every key that is attached to it.
                     self.allow_leases(reader, caller, AuthAccess::Write, leases, deadline).await?;
                     if let Caller::OfCluster { rules, who, keyspace } = caller
-                        && !caller.may_all(AuthAccess::Write)?
+                        && !caller.may_access_all_keys(AuthAccess::Write)?
                     {
                         // The user who granted the lease must be allowed to write the keys that
                         // this attaches. The future is boxed, because few commands come this far.
@@ -149,26 +149,30 @@ impl Authorizer {
         };
         let Some(caller) = caller else { return Ok(()) };
         // Some queries name no keys.
-        caller.may_in_cluster(Verb::Any, Keys::None)?;
+        caller.check_cluster_rules(Verb::Any, Keys::None)?;
         match query {
-            Query::Get(key) => caller.reads_one(key),
-            Query::GetMany(keys) => keys.iter().try_for_each(|key| caller.reads_one(key)),
-            Query::Scan(scan) => caller.reads(&scan.start, &scan.end),
+            Query::Get(key) => caller.check_read_key(key),
+            Query::GetMany(keys) => keys.iter().try_for_each(|key| caller.check_read_key(key)),
+            Query::Scan(scan) => caller.check_read_interval(&scan.start, &scan.end),
             // Checks that keys have not changed since an earlier read.
             Query::Unchanged(query) => {
-                query.keys.keys.iter().try_for_each(|key| caller.reads_one(key))?;
-                query.keys.intervals.iter().try_for_each(|(start, end)| caller.reads(start, end))
+                query.keys.keys.iter().try_for_each(|key| caller.check_read_key(key))?;
+                query
+                    .keys
+                    .intervals
+                    .iter()
+                    .try_for_each(|(start, end)| caller.check_read_interval(start, end))
             }
-            Query::Lock(name) => caller.sees_locks(EtcdKeys::One(name.clone())),
+            Query::Lock(name) => caller.check_read_locks(EtcdKeys::One(name.clone())),
             Query::Locks(locks) => {
                 let Interval { start, end } = Interval::prefix(&locks.prefix);
-                caller.sees_locks(EtcdKeys::Interval(start, end))
+                caller.check_read_locks(EtcdKeys::Interval(start, end))
             }
-            Query::Versions(versions) => caller.reads_one(&versions.key),
+            Query::Versions(versions) => caller.check_read_key(&versions.key),
             // The reply names a key, so only nodes ask for it.
             Query::Size(_) => Err(ApiError::PermissionDenied),
-            Query::Etcd(txn) => etcd_accesses(txn, &mut |access| caller.may(&access)),
-            Query::Lease { keys: false, .. } => caller.is_somebody(Verb::Read),
+            Query::Etcd(txn) => etcd_accesses(txn, &mut |access| caller.check(&access)),
+            Query::Lease { keys: false, .. } => caller.has_any_permission(Verb::Read),
             Query::Lease { id, keys: true } => {
                 let leases = BTreeSet::from([*id]);
                 self.allow_leases(reader, &caller, AuthAccess::Read, leases, deadline).await
@@ -176,14 +180,14 @@ impl Authorizer {
             Query::Leases(page) => {
                 let after = LeaseId(page.after);
                 let limit = (page.limit as usize).min(LEASES_LISTED_MAX);
-                caller.is_somebody(Verb::Read)?;
+                caller.has_any_permission(Verb::Read)?;
                 let listed = move |reader: &kv::Reader| reader.leases(after, limit);
-                let listed = self.disk.read_disk(Effort::Walk, deadline, reader, listed).await?;
+                let listed = self.disk.read_disk(ReadKind::Scan, deadline, reader, listed).await?;
                 let leases = listed.iter().map(|lease| lease.id).collect();
                 self.allow_leases(reader, &caller, AuthAccess::Read, leases, deadline).await
             }
-            Query::Role(RequiredRole::User) => caller.is_somebody(Verb::Any),
-            Query::Role(RequiredRole::Administrator) => caller.may(&AuthAccess::Admin),
+            Query::Role(RequiredRole::User) => caller.has_any_permission(Verb::Any),
+            Query::Role(RequiredRole::Administrator) => caller.check(&AuthAccess::Admin),
             Query::Authenticate { .. } => Ok(()),
         }
     }
@@ -198,14 +202,14 @@ impl Authorizer {
         range: RangeId,
         auth: &AuthStore,
         who: &Identity,
-        reply: &Reply,
+        reply: &QueryResult,
     ) -> Result<(), ApiError> {
-        if let Reply::Lease(Some(lease)) = reply
+        if let QueryResult::Lease(Some(lease)) = reply
             && !lease.keys.is_empty()
             && let Some(caller) = self.checked_caller(range, auth, who)?
-            && !caller.may_all(AuthAccess::Read)?
+            && !caller.may_access_all_keys(AuthAccess::Read)?
         {
-            return lease.keys.iter().try_for_each(|key| caller.reads_one(key));
+            return lease.keys.iter().try_for_each(|key| caller.check_read_key(key));
         }
         Ok(())
     }
@@ -224,7 +228,7 @@ impl Authorizer {
         let auth = replica.reader().auth().map_err(engine_error)?;
         let range = replica.options().range;
         if let Some(caller) = self.checked_caller(range, &auth, who)? {
-            caller.watches(interval)?;
+            caller.check_watch(interval)?;
         }
         Ok(if self.has_own_users(range, &auth) { AllowedBy::Keyspace } else { AllowedBy::Cluster })
     }
@@ -238,7 +242,7 @@ impl Authorizer {
     ) -> Result<(), ApiError> {
         let auth = replica.reader().auth().map_err(engine_error)?;
         let caller = self.checked_caller(replica.options().range, &auth, who)?;
-        caller.map_or(Ok(()), |caller| caller.reads(&interval.start, &interval.end))
+        caller.map_or(Ok(()), |caller| caller.check_read_interval(&interval.start, &interval.end))
     }
 
     /// Checks that `who` may learn the name of a record in which replicas differ.
@@ -254,13 +258,14 @@ impl Authorizer {
         let auth = replica.reader().auth().map_err(engine_error)?;
         let caller = self.checked_caller(replica.options().range, &auth, who)?;
         caller.map_or(Ok(()), |caller| match record.kind() {
-            Kind::Key => caller.reads_one(&record.name),
-            Kind::Lock => caller.sees_locks(EtcdKeys::One(record.name.clone())),
+            Kind::Key => caller.check_read_key(&record.name),
+            Kind::Lock => caller.check_read_locks(EtcdKeys::One(record.name.clone())),
             Kind::Settings => Ok(()),
             // These may concern any key.
-            Kind::Lease | Kind::Session | Kind::Unspecified => {
-                caller.may_all(AuthAccess::Read)?.then_some(()).ok_or(ApiError::PermissionDenied)
-            }
+            Kind::Lease | Kind::Session | Kind::Unspecified => caller
+                .may_access_all_keys(AuthAccess::Read)?
+                .then_some(())
+                .ok_or(ApiError::PermissionDenied),
         })
     }
 
@@ -281,18 +286,18 @@ impl Authorizer {
         let (range, auth) = (replica.options().range, replica.reader().auth());
         let has_own_users = self.has_own_users(range, &*auth.map_err(engine_error)?);
         let is_own = allowed_by == AllowedBy::Keyspace && has_own_users;
-        if who.is_system() || is_own && !self.may_be_namesake(range, who) {
+        if who.is_system() || is_own && !self.may_have_name_from_other_ca(range, who) {
             return Ok(());
         }
         self.caller_of_cluster(range, who)?.map_or(Ok(()), |caller| match is_own {
-            true => caller.may_in_cluster(Verb::Any, Keys::None),
-            false => caller.watches(interval),
+            true => caller.check_cluster_rules(Verb::Any, Keys::None),
+            false => caller.check_watch(interval),
         })
     }
 
     /// Waits until the rules of the cluster change so that `who` may no longer take the lock
     /// `name`. Returns the reason.
-    pub(crate) async fn lock_refused(
+    pub(crate) async fn wait_until_lock_denied(
         &self,
         replica: &Replica,
         who: &Identity,
@@ -325,8 +330,8 @@ impl Authorizer {
         let auth = replica.reader().auth().map_err(engine_error)?;
         match (self.checked_caller(replica.options().range, &auth, who)?, role) {
             (None, _) => Ok(()),
-            (Some(caller), RequiredRole::User) => caller.is_somebody(Verb::Any),
-            (Some(caller), RequiredRole::Administrator) => caller.may(&AuthAccess::Admin),
+            (Some(caller), RequiredRole::User) => caller.has_any_permission(Verb::Any),
+            (Some(caller), RequiredRole::Administrator) => caller.check(&AuthAccess::Admin),
         }
     }
 
@@ -346,11 +351,11 @@ impl Authorizer {
         }
         let own = self.users.who(auth, who, &*self.clock);
         let is_known = matches!(&own, Ok(Some(name)) if auth.user(name).is_some())
-            && !self.may_be_namesake(range, who);
-        let stranger = if is_known { None } else { self.caller_of_cluster(range, who)? };
-        if let Some(stranger) = stranger {
+            && !self.may_have_name_from_other_ca(range, who);
+        let cluster_caller = if is_known { None } else { self.caller_of_cluster(range, who)? };
+        if let Some(cluster_caller) = cluster_caller {
             // The refusals of a keyspace with users of its own would reveal that it exists.
-            stranger.may_in_cluster(Verb::Any, Keys::None)?;
+            cluster_caller.check_cluster_rules(Verb::Any, Keys::None)?;
         }
         Ok(Some(Caller::OfKeyspace { auth, name: own?.unwrap_or_default() }))
     }
@@ -367,7 +372,7 @@ impl Authorizer {
 
     /// Whether a caller may have the name of a user of the keyspace from an unrelated CA: that of
     /// another tenant, or in a tenant's keyspace that of the cluster.
-    fn may_be_namesake(&self, range: RangeId, who: &Identity) -> bool {
+    fn may_have_name_from_other_ca(&self, range: RangeId, who: &Identity) -> bool {
         let tenants = self.roles.tenants();
         let is_of_tenant =
             || self.topology.keyspace_of_range(range).is_none_or(|name| tenants.has(&name));
@@ -391,7 +396,7 @@ impl Authorizer {
         range: RangeId,
         who: &'a Identity,
     ) -> Result<Option<Caller<'a>>, ApiError> {
-        let Some(rules) = self.rules_of_cluster(who)? else { return Ok(None) };
+        let Some(rules) = self.cluster_rules(who)? else { return Ok(None) };
         let map = self.topology.map.peek();
         let known = map.keyspace_of_range(range).ok_or_else(|| {
             ApiError::NotHere(format!("this node does not know the keyspace of range {}", range.0))
@@ -403,7 +408,7 @@ impl Authorizer {
         if known.suspended {
             // The node that admitted the caller may know the keyspace by another name.
             let access = Access::In { keyspace: &keyspace, verb: Verb::Any, keys: Keys::None };
-            if self.permit(who, access) == Err(ApiError::PermissionDenied) {
+            if self.authorize(who, access) == Err(ApiError::PermissionDenied) {
                 let text = format!("the keyspace of range {} is being replaced", range.0);
                 return Err(ApiError::NotHere(text));
             }
@@ -419,8 +424,8 @@ impl Authorizer {
     }
 
     /// The rules of the cluster; `None` if `who` may do everything without them.
-    pub(crate) fn rules_of_cluster(&self, who: &Identity) -> Result<Option<Arc<Rules>>, ApiError> {
-        if self.is_open() && who.tenant().is_none() {
+    pub(crate) fn cluster_rules(&self, who: &Identity) -> Result<Option<Arc<Rules>>, ApiError> {
+        if self.allows_everyone() && who.tenant().is_none() {
             return Ok(None);
         }
         let rules = self.known_rules(who)?;
@@ -437,7 +442,7 @@ impl Authorizer {
         leases: BTreeSet<LeaseId>,
         deadline: Deadline,
     ) -> Result<(), ApiError> {
-        if caller.may_all(access)? {
+        if caller.may_access_all_keys(access)? {
             return Ok(());
         }
         for id in leases.into_iter().filter(|id| !is_foreign(reader, *id)) {
@@ -446,11 +451,11 @@ impl Authorizer {
                 let from = after.clone();
                 let page =
                     move |reader: &kv::Reader| reader.lease_keys(id, &from, LEASE_KEYS_TOGETHER);
-                let page = self.disk.read_disk(Effort::Lookup, deadline, reader, page).await?;
+                let page = self.disk.read_disk(ReadKind::Lookup, deadline, reader, page).await?;
                 let is_last = page.len() < LEASE_KEYS_TOGETHER;
                 for key in page {
                     after = key.clone();
-                    caller.may(&access(EtcdKeys::One(key)))?;
+                    caller.check(&access(EtcdKeys::One(key)))?;
                 }
                 if is_last {
                     break;
@@ -480,19 +485,19 @@ fn stamp(name: &str, auth: &AuthStore) -> User {
 }
 
 impl Caller<'_> {
-    fn may(&self, access: &AuthAccess) -> Result<(), ApiError> {
+    fn check(&self, access: &AuthAccess) -> Result<(), ApiError> {
         match (self, access) {
             (Self::OfKeyspace { auth, name }, access) => {
                 auth.check(name, access).map_err(ApiError::Auth)
             }
-            (_, AuthAccess::Read(keys)) => self.may_in_cluster(Verb::Read, keys_of(keys)),
-            (_, AuthAccess::Write(keys)) => self.may_in_cluster(Verb::Write, keys_of(keys)),
-            (_, AuthAccess::Admin) => self.may_in_cluster(Verb::Admin, Keys::None),
+            (_, AuthAccess::Read(keys)) => self.check_cluster_rules(Verb::Read, keys_of(keys)),
+            (_, AuthAccess::Write(keys)) => self.check_cluster_rules(Verb::Write, keys_of(keys)),
+            (_, AuthAccess::Admin) => self.check_cluster_rules(Verb::Admin, Keys::None),
         }
     }
 
     /// Checks an access by the rules of the cluster; a keyspace with users of its own ignores them.
-    fn may_in_cluster(&self, verb: Verb, keys: Keys<'_>) -> Result<(), ApiError> {
+    fn check_cluster_rules(&self, verb: Verb, keys: Keys<'_>) -> Result<(), ApiError> {
         match self {
             Self::OfKeyspace { .. } => Ok(()),
             Self::OfCluster { rules, who, keyspace } => {
@@ -502,58 +507,58 @@ impl Caller<'_> {
     }
 
     /// Checks that the caller may do anything of this kind at all.
-    fn is_somebody(&self, verb: Verb) -> Result<(), ApiError> {
+    fn has_any_permission(&self, verb: Verb) -> Result<(), ApiError> {
         match self {
             Self::OfKeyspace { name, .. } if name.is_empty() => {
                 Err(ApiError::Auth(AuthRefusal::UserEmpty))
             }
-            _ => self.may_in_cluster(verb, Keys::None),
+            _ => self.check_cluster_rules(verb, Keys::None),
         }
     }
 
     /// Whether the caller has `access` to all keys, and so to those of any lease.
-    fn may_all(&self, access: fn(EtcdKeys) -> AuthAccess) -> Result<bool, ApiError> {
+    fn may_access_all_keys(&self, access: fn(EtcdKeys) -> AuthAccess) -> Result<bool, ApiError> {
         let everything = access(EtcdKeys::Interval(Bytes::new(), Bytes::new()));
         let (verb, access) = match (self, &everything) {
             (Self::OfKeyspace { .. }, _) => (Verb::Any, &AuthAccess::Admin),
             (_, AuthAccess::Read(_)) => (Verb::Read, &everything),
             _ => (Verb::Write, &everything),
         };
-        self.is_somebody(verb)?;
-        Ok(self.may(access).is_ok())
+        self.has_any_permission(verb)?;
+        Ok(self.check(access).is_ok())
     }
 
-    fn reads_one(&self, key: &Bytes) -> Result<(), ApiError> {
-        self.may(&AuthAccess::Read(EtcdKeys::One(key.clone())))
+    fn check_read_key(&self, key: &Bytes) -> Result<(), ApiError> {
+        self.check(&AuthAccess::Read(EtcdKeys::One(key.clone())))
     }
 
-    fn writes_one(&self, key: &Bytes) -> Result<(), ApiError> {
-        self.may(&AuthAccess::Write(EtcdKeys::One(key.clone())))
+    fn check_write_key(&self, key: &Bytes) -> Result<(), ApiError> {
+        self.check(&AuthAccess::Write(EtcdKeys::One(key.clone())))
     }
 
     /// Checks a read of `[start, end)`; an empty end is no end.
-    fn reads(&self, start: &Bytes, end: &Bytes) -> Result<(), ApiError> {
-        self.may(&AuthAccess::Read(EtcdKeys::Interval(start.clone(), end.clone())))
+    fn check_read_interval(&self, start: &Bytes, end: &Bytes) -> Result<(), ApiError> {
+        self.check(&AuthAccess::Read(EtcdKeys::Interval(start.clone(), end.clone())))
     }
 
-    fn writes(&self, start: &Bytes, end: &Bytes) -> Result<(), ApiError> {
-        self.may(&AuthAccess::Write(EtcdKeys::Interval(start.clone(), end.clone())))
+    fn check_write_interval(&self, start: &Bytes, end: &Bytes) -> Result<(), ApiError> {
+        self.check(&AuthAccess::Write(EtcdKeys::Interval(start.clone(), end.clone())))
     }
 
-    fn watches(&self, interval: &Interval) -> Result<(), ApiError> {
+    fn check_watch(&self, interval: &Interval) -> Result<(), ApiError> {
         let Interval { start, end } = interval;
         match self {
-            Self::OfKeyspace { .. } => self.reads(start, end),
+            Self::OfKeyspace { .. } => self.check_read_interval(start, end),
             Self::OfCluster { .. } => {
-                self.may_in_cluster(Verb::Watch, Keys::Interval { start, end })
+                self.check_cluster_rules(Verb::Watch, Keys::Interval { start, end })
             }
         }
     }
 
-    fn sees_locks(&self, names: EtcdKeys) -> Result<(), ApiError> {
+    fn check_read_locks(&self, names: EtcdKeys) -> Result<(), ApiError> {
         match self {
-            Self::OfKeyspace { .. } => self.may(&AuthAccess::Read(names)),
-            Self::OfCluster { .. } => self.may_in_cluster(Verb::Lock, keys_of(&names)),
+            Self::OfKeyspace { .. } => self.check(&AuthAccess::Read(names)),
+            Self::OfCluster { .. } => self.check_cluster_rules(Verb::Lock, keys_of(&names)),
         }
     }
 
@@ -561,7 +566,7 @@ impl Caller<'_> {
     fn locks(&self, name: &Bytes) -> Result<(), ApiError> {
         match self {
             Self::OfKeyspace { .. } => self.changes(name, true, None),
-            Self::OfCluster { .. } => self.may_in_cluster(Verb::Lock, Keys::One(name)),
+            Self::OfCluster { .. } => self.check_cluster_rules(Verb::Lock, Keys::One(name)),
         }
     }
 
@@ -572,8 +577,8 @@ impl Caller<'_> {
         previous: bool,
         condition: Option<&Condition>,
     ) -> Result<(), ApiError> {
-        self.writes_one(key)?;
-        if previous || condition.is_some() { self.reads_one(key) } else { Ok(()) }
+        self.check_write_key(key)?;
+        if previous || condition.is_some() { self.check_read_key(key) } else { Ok(()) }
     }
 
     /// Returns the leases of an operation whose keys the caller must be allowed to write. For users
@@ -589,14 +594,14 @@ impl Caller<'_> {
     fn operation(&self, operation: &kv::Operation) -> Result<(), ApiError> {
         use kv::Operation as O;
         match operation {
-            O::Put(put) => self.puts(put),
+            O::Put(put) => self.check_put(put),
             O::Delete(delete) => {
                 self.changes(&delete.key, delete.return_previous, delete.condition.as_ref())
             }
             // The sum reveals the previous value.
             O::Increment(increment) => self.changes(&increment.key, true, None),
             O::DeleteRange(delete) => {
-                self.deletes(&delete.start, &delete.end, delete.return_previous)
+                self.check_delete_interval(&delete.start, &delete.end, delete.return_previous)
             }
             O::Txn(txn) => self.txn(txn),
             O::Prepare(prepare) => self.txn(&prepare.share.txn),
@@ -604,21 +609,23 @@ impl Caller<'_> {
             O::Replay(replay) => self.txn(&replay.share.txn),
             // Only the cluster itself sends these, so a revoked permission tears no transaction.
             O::Finish(_) | O::Resolve(_) | O::Forget(_) => Err(ApiError::PermissionDenied),
-            O::Etcd(txn) => etcd_accesses(txn, &mut |access| self.may(&access)),
+            O::Etcd(txn) => etcd_accesses(txn, &mut |access| self.check(&access)),
             // The keys of a lease are checked by `allow_leases`, or by apply.
-            O::LeaseGrant(_) | O::LeaseRevoke(_) | O::Renew(_) => self.is_somebody(Verb::Write),
+            O::LeaseGrant(_) | O::LeaseRevoke(_) | O::Renew(_) => {
+                self.has_any_permission(Verb::Write)
+            }
             O::SessionOpen(_) | O::SessionKeepAlive(_) | O::SessionClose(_) => {
-                self.is_somebody(Verb::Write)
+                self.has_any_permission(Verb::Write)
             }
             O::LockAcquire(lock) => self.locks(&lock.name),
             O::LockKeepAlive(lock) => self.locks(&lock.name),
             O::LockRelease(lock) => self.locks(&lock.name),
             O::EtcdAlarm(alarm) if alarm.action() == EtcdAlarmAction::List => {
-                self.is_somebody(Verb::Any)
+                self.has_any_permission(Verb::Any)
             }
-            O::EtcdAlarm(_) | O::Compact(_) => self.may(&AuthAccess::Admin),
+            O::EtcdAlarm(_) | O::Compact(_) => self.check(&AuthAccess::Admin),
             // In a keyspace with users, apply decides, by the state that it changes.
-            O::EtcdAuth(_) => self.may_in_cluster(Verb::Admin, Keys::None),
+            O::EtcdAuth(_) => self.check_cluster_rules(Verb::Admin, Keys::None),
             // Each of these must be a command of its own, which `allow_fill` checks.
             O::Mark(_)
             | O::ReleaseMarks(_)
@@ -630,19 +637,24 @@ impl Caller<'_> {
             | O::Advance(_) => Err(ApiError::PermissionDenied),
             // The range proposes these itself; they do not come through a gateway.
             O::Expire(_) | O::Configure(_) | O::Split(_) | O::Noop(()) => {
-                self.may(&AuthAccess::Admin)
+                self.check(&AuthAccess::Admin)
             }
         }
     }
 
     /// A put that keeps the expiry has the condition that its key exists.
-    fn puts(&self, put: &Put) -> Result<(), ApiError> {
+    fn check_put(&self, put: &Put) -> Result<(), ApiError> {
         self.changes(&put.key, put.return_previous || put.keeps_expiry, put.condition.as_ref())
     }
 
-    fn deletes(&self, start: &Bytes, end: &Bytes, previous: bool) -> Result<(), ApiError> {
-        self.writes(start, end)?;
-        if previous { self.reads(start, end) } else { Ok(()) }
+    fn check_delete_interval(
+        &self,
+        start: &Bytes,
+        end: &Bytes,
+        previous: bool,
+    ) -> Result<(), ApiError> {
+        self.check_write_interval(start, end)?;
+        if previous { self.check_read_interval(start, end) } else { Ok(()) }
     }
 
     /// Checks everything that a native transaction may touch, in both branches. Validation bounds
@@ -650,21 +662,23 @@ impl Caller<'_> {
     fn txn(&self, txn: &Txn) -> Result<(), ApiError> {
         for compare in &txn.compares {
             match compare.end.is_empty() {
-                _ if compare.names_lock() => self.sees_locks(EtcdKeys::One(compare.key.clone()))?,
-                true => self.reads_one(&compare.key)?,
-                false => self.reads(&compare.key, &compare.end)?,
+                _ if compare.names_lock() => {
+                    self.check_read_locks(EtcdKeys::One(compare.key.clone()))?
+                }
+                true => self.check_read_key(&compare.key)?,
+                false => self.check_read_interval(&compare.key, &compare.end)?,
             }
         }
         let steps = txn.success.iter().chain(&txn.failure);
         steps.filter_map(|step| step.operation.as_ref()).try_for_each(|step| match step {
-            TxnOperation::Get(get) => self.reads_one(&get.key),
-            TxnOperation::Range(range) => self.reads(&range.start, &range.end),
-            TxnOperation::Put(put) => self.puts(put),
+            TxnOperation::Get(get) => self.check_read_key(&get.key),
+            TxnOperation::Range(range) => self.check_read_interval(&range.start, &range.end),
+            TxnOperation::Put(put) => self.check_put(put),
             TxnOperation::Delete(delete) => {
                 self.changes(&delete.key, delete.return_previous, delete.condition.as_ref())
             }
             TxnOperation::DeleteRange(delete) => {
-                self.deletes(&delete.start, &delete.end, delete.return_previous)
+                self.check_delete_interval(&delete.start, &delete.end, delete.return_previous)
             }
             TxnOperation::Increment(increment) => self.changes(&increment.key, true, None),
             TxnOperation::Txn(nested) => self.txn(nested),

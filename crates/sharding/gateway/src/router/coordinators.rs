@@ -8,12 +8,11 @@
 //! retry, because the transaction may have committed. Requests for the outcome of a transaction
 //! take the same path.
 //!
-//! A `Locator` is an address that resolves to a range, and a `Call` has the caller's identity and
-//! deadline. A *session* is the state with which a range deduplicates a client's writes. A range's
-//! `epoch` increases with each split.
+//! A `Locator` is an address that resolves to a range. A *session* is the state with which a range
+//! deduplicates a client's writes. A range's `epoch` increases with each split.
 //!
-//! The router learns from the responses: `note_refusal` records a split that an error reports, and
-//! `note_seen` the revision of a response, so that later reads here return nothing older.
+//! The router learns from the responses. It records a split that an error reports, and the revision
+//! of a response, so that later reads here return nothing older.
 
 use std::time::Duration;
 
@@ -24,9 +23,9 @@ use holdfast_runtime::BoxFuture;
 use holdfast_wire::peer::v1::forward_request::Work;
 use holdfast_wire::peer::v1::{ForwardRequest, ForwardResponse};
 
-use super::{Destination, Retries, Router, answer_by, messages, unsent};
+use super::{Destination, RetryBackoff, Router, answer_by, forward_error, messages};
 use crate::auth::Identity;
-use crate::query::Proposed;
+use crate::query::CommandResult;
 use crate::topology::Locator;
 use crate::types::{ApiError, ApiResponse, Call};
 
@@ -48,8 +47,8 @@ impl Router {
         command: &kv::Command,
         here: Coordinate<'_>,
     ) -> CoordinatorResult {
-        // `hint` is the leader that the last rejection named. `again` backs off, or gives up.
-        let (mut retries, mut hint) = (Retries::new(call.deadline), None);
+        // `hint` is the leader that the last rejection named.
+        let (mut retries, mut hint) = (RetryBackoff::new(call.deadline), None);
         loop {
             let attempt = async {
                 let target = self.topology.resolve(locator)?;
@@ -61,9 +60,9 @@ impl Router {
                         let request = self.forward_request(call, target.range, work, left);
                         let request = ForwardRequest { coordinate: true, ..request };
                         let sent = self.send_request(node, request, left);
-                        // `unsent` distinguishes a request that was never sent from one whose
-                        // outcome is unknown.
-                        self.coordinated(sent.await.map_err(|error| unsent(error, call))?)
+                        self.decode_coordinator_response(
+                            sent.await.map_err(|error| forward_error(error, call))?,
+                        )
                     }
                 };
                 match served {
@@ -73,12 +72,12 @@ impl Router {
                     Err(ApiError::SessionExpired) if self.defers_expiry(target.range) => {
                         Ok(Err(ApiError::Split { epoch: target.epoch }))
                     }
-                    served => served.map(Ok).map_err(|e| self.note_refusal(target.range, e)),
+                    served => served.map(Ok).map_err(|e| self.learn_from_error(target.range, e)),
                 }
             };
             match attempt.await {
                 Ok(response) => return response,
-                Err(error) => hint = self.again(call, &mut retries, error).await?,
+                Err(error) => hint = self.back_off_or_fail(call, &mut retries, error).await?,
             }
         }
     }
@@ -89,11 +88,10 @@ impl Router {
         request: ForwardRequest,
         here: Coordinate<'_>,
     ) -> Result<ForwardResponse, ApiError> {
-        // `admit` fails while this node is starting or draining.
         self.topology.local.admit()?;
-        let home = self.topology.hosted(RangeId(request.range_id))?;
+        let home = self.topology.require_local_voter(RangeId(request.range_id))?;
         let time = Duration::from_millis(request.deadline_ms);
-        // `answer_by` shortens the deadline, so that the response arrives in time.
+        // Slightly before the sender's deadline, so that the response arrives in time.
         let deadline = answer_by(self.validator.limits.deadline(Some(time)));
         let identity = Identity::of_peer(&request.user, request.token.as_deref());
         let Some(Work::Command(bytes)) = request.work else {
@@ -103,7 +101,7 @@ impl Router {
         // `direct: false` allows forwarding to other nodes.
         let call = Call { identity, deadline, direct: false };
         let ApiResponse { header, value } = here(home, call, command).await?;
-        Ok(messages::proposed_message(Proposed { header, items: vec![Ok(value)] }))
+        Ok(messages::command_result_message(CommandResult { header, items: vec![Ok(value)] }))
     }
 
     /// Proposes a command of one item at `replica`, once.
@@ -114,17 +112,17 @@ impl Router {
         mut command: kv::Command,
     ) -> CoordinatorResult {
         let proposing = self.executor.propose(replica, &call.identity, &mut command, call.deadline);
-        let ran = Box::pin(proposing).await.and_then(Proposed::single);
-        let (header, value) = ran.map_err(|e| self.note_refusal(replica.options().range, e))?;
+        let ran = Box::pin(proposing).await.and_then(CommandResult::single);
+        let (header, value) = ran.map_err(|e| self.learn_from_error(replica.options().range, e))?;
         Ok(ApiResponse { header, value })
     }
 
     /// Decodes the response of a coordinator on another node.
-    fn coordinated(&self, response: ForwardResponse) -> CoordinatorResult {
+    fn decode_coordinator_response(&self, response: ForwardResponse) -> CoordinatorResult {
         let proposed = messages::proposed(response)?;
         // The revision of the outcome may be that of another range.
         let header = proposed.header;
-        self.note_seen(&header);
+        self.record_seen_revision(&header);
         Ok(ApiResponse { header, value: proposed.single()?.1 })
     }
 }

@@ -16,16 +16,16 @@ const FAILURE_TTL: Duration = Duration::from_secs(10);
 
 /// The expiry of each range's last failure.
 #[derive(Debug, Default)]
-pub(super) struct Failures(Mutex<BTreeMap<RangeId, Deadline>>);
+pub(super) struct RecentFailures(Mutex<BTreeMap<RangeId, Deadline>>);
 
 /// A request in flight. One that its caller abandons counts as failed.
 pub(super) struct Attempt<'a> {
-    failures: &'a Failures,
+    failures: &'a RecentFailures,
     range: RangeId,
     has_succeeded: bool,
 }
 
-impl Failures {
+impl RecentFailures {
     pub(super) fn attempt(&self, range: RangeId) -> Attempt<'_> {
         Attempt { failures: self, range, has_succeeded: false }
     }

@@ -16,7 +16,9 @@ use holdfast_wire::peer::v1::forward_request::Work;
 use holdfast_wire::peer::v1::{ForwardRequest, ForwardResponse};
 use prost::Message;
 
-use super::messages::{failed_wait_message, proposed_message, read_from, served_message};
+use super::messages::{
+    command_result_message, failed_wait_message, read_from, read_response_message,
+};
 use super::pages::page_of;
 use super::{Router, answer_by};
 use crate::auth::Identity;
@@ -29,13 +31,12 @@ impl Router {
         &self,
         request: ForwardRequest,
     ) -> Result<ForwardResponse, ApiError> {
-        // `admit` fails while this node is starting or draining.
         self.topology.local.admit()?;
         // A backup's request for a page of data arrives as a read, but is served separately.
         if let Some(page) = page_of(&request) {
             return Box::pin(self.serve_page(&request, page)).await;
         }
-        let replica = self.topology.hosted(RangeId(request.range_id))?;
+        let replica = self.topology.require_local_voter(RangeId(request.range_id))?;
         let time = Duration::from_millis(request.deadline_ms);
         // Slightly before the sender's deadline, so that the response arrives in time.
         let deadline = answer_by(self.validator.limits.deadline(Some(time)));
@@ -44,14 +45,16 @@ impl Router {
             Some(Work::Command(bytes)) => {
                 let command = &mut self.forwarded_command(who, bytes)?;
                 let proposed = self.executor.propose(&replica, who, command, deadline).await;
-                proposed.map(proposed_message)
+                proposed.map(command_result_message)
             }
             Some(Work::LockWait(bytes)) => {
                 // Keeps the request out of the log of slow requests.
                 stages::waits_by_design();
                 // A long wait must end if the caller's API key is deleted. So this node's copy of
                 // the users and API keys must have reached the sender's `users_revision`.
-                let who = &self.authorizer.caller_for_long(who.clone(), request.users_revision)?;
+                let who = &self
+                    .authorizer
+                    .identify_long_lived_caller(who.clone(), request.users_revision)?;
                 let command = &mut self.forwarded_command(who, bytes)?;
                 // The maximum deadline does not apply: a restarted wait would lose its queue
                 // position.
@@ -60,11 +63,11 @@ impl Router {
                 // sender.
                 let mut is_queued = false;
                 let waiting =
-                    self.executor.acquire_here(&replica, who, command, deadline, &mut is_queued);
+                    self.executor.acquire_locally(&replica, who, command, deadline, &mut is_queued);
                 // Boxed, because this case is rare and its future is larger than all others.
                 let waited = Box::pin(waiting).await;
                 let failed = |error: ApiError| failed_wait_message(&error, is_queued);
-                Ok(waited.map_or_else(failed, proposed_message))
+                Ok(waited.map_or_else(failed, command_result_message))
             }
             Some(Work::Read(read)) => {
                 let (spec, query) = read_from(read)?;
@@ -72,8 +75,8 @@ impl Router {
                     // The other node may be configured differently.
                     self.validator.validate(who, &kv::Command::single(txn.clone()))?;
                 }
-                let served = self.read_here(&replica, who, &spec, &query, deadline).await;
-                served.map(served_message)
+                let served = self.read_locally(&replica, who, &spec, &query, deadline).await;
+                served.map(read_response_message)
             }
             None => Err(ApiError::Malformed("a forwarded request has no operation".into())),
         }

@@ -25,7 +25,7 @@ const REPORT_TTL: Duration = Duration::from_secs(5);
 
 /// The voters on other nodes that have reported that their range has no leader.
 #[derive(Debug, Default)]
-pub(super) struct Leaderless {
+pub(super) struct LeaderlessVoters {
     ranges: Mutex<BTreeMap<RangeId, BTreeMap<NodeId, NoLeaderReport>>>,
 }
 
@@ -40,9 +40,9 @@ struct NoLeaderReport {
     until: Deadline,
 }
 
-impl Leaderless {
+impl LeaderlessVoters {
     /// Records the response of `node` to a request that needs the leader of `range`.
-    pub fn note(&self, range: RangeId, node: NodeId, response: &ForwardResponse) {
+    pub fn record(&self, range: RangeId, node: NodeId, response: &ForwardResponse) {
         let mut ranges = self.ranges.lock();
         let Some(error) = &response.error else {
             ranges.remove(&range);
@@ -113,10 +113,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_voter_is_believed_only_while_it_goes_on_finding_no_leader() {
-        let (leaderless, range, node) = (Leaderless::default(), RangeId(1), NodeId(2));
+        let (leaderless, range, node) = (LeaderlessVoters::default(), RangeId(1), NodeId(2));
         let says = |error: Option<ApiError>| {
             let error = error.map(|error| error.info());
-            leaderless.note(range, node, &ForwardResponse { error, ..<_>::default() });
+            leaderless.record(range, node, &ForwardResponse { error, ..<_>::default() });
             leaderless.finds_none(range, node)
         };
         let report = || Some(ApiError::NoQuorum("no leader".into()));

@@ -17,10 +17,10 @@ use holdfast_runtime::Deadline;
 use holdfast_wire::peer::v1::forward_request::Work;
 use holdfast_wire::v1::ErrorCode;
 
-use super::retries::Retries;
-use super::{Destination, Router, messages, unsent};
-use crate::local::{Leadership, leader_lost, step_of};
-use crate::query::{Proposed, lock_outcome};
+use super::retries::RetryBackoff;
+use super::{Destination, Router, forward_error, messages};
+use crate::local::{Leadership, leader_lost, step_deadline};
+use crate::query::{CommandResult, lock_outcome};
 use crate::topology::Locator;
 use crate::types::{ApiError, Call, Header};
 
@@ -68,8 +68,7 @@ impl Router {
     ) -> Result<(Header, kv::LockOutcome), ApiError> {
         let items = vec![kv::Item { seq: 0, operation: Some(acquire.into()) }];
         let mut command = self.validator.command(call, None, items)?;
-        // `step_of` caps a deadline at that of a normal request.
-        let mut retries = Retries::new(step_of(call.deadline));
+        let mut retries = RetryBackoff::new(step_deadline(call.deadline));
         // `hint` is the leader that the last rejection named.
         let (mut hint, mut leadership) = (None, None);
         loop {
@@ -77,9 +76,9 @@ impl Router {
             let response = self.acquire_once(call, locator, hint, &mut command, is_queued).await;
             if waited.has_passed() {
                 // The time to find a leader counts from the loss of the last one.
-                (retries, leadership) = (Retries::new(step_of(call.deadline)), None);
+                (retries, leadership) = (RetryBackoff::new(step_deadline(call.deadline)), None);
             }
-            let error = match response.and_then(Proposed::single).and_then(lock_outcome) {
+            let error = match response.and_then(CommandResult::single).and_then(lock_outcome) {
                 // Nodes of version 0.1.0 end a wait at their maximum deadline.
                 Ok((_, lock))
                     if lock.standing == kv::LockStanding::Absent
@@ -99,10 +98,9 @@ impl Router {
             // `is_elsewhere`: the replica did nothing, and another one may serve the request. Give
             // up if the range has been without a leader for too long.
             if error.is_elsewhere() {
-                self.still_led(locator, &mut leadership)?;
+                self.check_has_leader(locator, &mut leadership)?;
             }
-            // Backs off, or fails if the request must not be retried.
-            hint = self.again(call, &mut retries, error).await?;
+            hint = self.back_off_or_fail(call, &mut retries, error).await?;
         }
     }
 
@@ -114,31 +112,33 @@ impl Router {
         hint: Option<NodeId>,
         command: &mut kv::Command,
         is_queued: &mut bool,
-    ) -> Result<Proposed, ApiError> {
+    ) -> Result<CommandResult, ApiError> {
         let target = self.topology.resolve(locator)?;
         let proposed = match self.route_to_leader(call, &target, hint)? {
             Destination::Local(replica) => {
                 let who = &call.identity;
-                self.executor.acquire_here(&replica, who, command, call.deadline, is_queued).await
+                self.executor
+                    .acquire_locally(&replica, who, command, call.deadline, is_queued)
+                    .await
             }
             Destination::Remote(node) => {
                 let _permit = self.forwarded_waits.try_acquire().map_err(|_| too_many_waits())?;
                 let work = Work::LockWait(command.to_bytes());
                 let response = self.send(call, target.range, node, work).await;
                 *is_queued |= response.as_ref().is_ok_and(messages::stays_queued);
-                response.map_err(|error| unsent(error, call)).and_then(messages::proposed)
+                response.map_err(|error| forward_error(error, call)).and_then(messages::proposed)
             }
         };
         // After a split, the queue entry is in the half that owns the lock's name.
         // So record any split that the response reveals, for routing the next attempt.
-        let proposed = proposed.map_err(|error| self.note_refusal(target.range, error))?;
-        self.note_outcomes(&target, &proposed);
+        let proposed = proposed.map_err(|error| self.learn_from_error(target.range, error))?;
+        self.record_epochs(&target, &proposed);
         Ok(proposed)
     }
 
     /// Ends the wait if this node's replica has been without a leader for a while. The caller keeps
     /// `leadership` from one check to the next.
-    fn still_led(
+    fn check_has_leader(
         &self,
         locator: Locator<'_>,
         leadership: &mut Option<Leadership>,
@@ -146,7 +146,7 @@ impl Router {
         let Ok(range) = self.topology.resolve(locator).map(|target| target.range) else {
             return Ok(());
         };
-        let Some(replica) = self.topology.voter(range) else { return Ok(()) };
+        let Some(replica) = self.topology.local_voter(range) else { return Ok(()) };
         let leadership = leadership.get_or_insert_with(|| Leadership::of(&replica));
         match leadership.lost().now_or_never() {
             Some(()) => Err(leader_lost(range)),
@@ -260,7 +260,7 @@ mod tests {
         let state = kv::LockState::default();
         let lock = kv::LockOutcome { standing, expires_at_ms: 0, changed: true, state };
         let items = vec![Ok(kv::Outcome::Lock(lock))];
-        messages::proposed_message(Proposed { header: Header::default(), items })
+        messages::command_result_message(CommandResult { header: Header::default(), items })
     }
 
     fn router(attempts: &[Attempt]) -> Arc<Router> {

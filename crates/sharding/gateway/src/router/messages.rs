@@ -29,7 +29,9 @@ use prost::Message;
 use super::outcome;
 use crate::convert;
 use crate::limits::at_most;
-use crate::query::{Page, Proposed, Query, ReadResponse, ReadSpec, Reply, UnchangedQuery, refused};
+use crate::query::{
+    CommandResult, Page, Query, QueryResult, ReadResponse, ReadSpec, UnchangedQuery, refused,
+};
 use crate::types::{ApiError, LeaseState, ListedLease, Password, Point, RequiredRole};
 use crate::wire_form::{WireForm, structs};
 
@@ -70,7 +72,7 @@ pub(super) fn read_message(spec: &ReadSpec, query: &Query) -> peer::ForwardRead 
         at_clock_ms: at.clock_ms,
         lease_keys: matches!(query, Query::Lease { keys: true, .. }),
         admitted: spec.is_admitted,
-        one_of_many: spec.is_one_of_many,
+        one_of_many: spec.is_multi_range,
         epoch: spec.epoch.0,
         query: Some(peer_query),
     }
@@ -89,7 +91,7 @@ pub(super) fn read_from(message: peer::ForwardRead) -> Result<(ReadSpec, Query),
         min: point(message.min_revision, message.min_clock_ms),
         at: point(message.at_revision, message.at_clock_ms),
         is_admitted: message.admitted,
-        is_one_of_many: message.one_of_many,
+        is_multi_range: message.one_of_many,
         epoch: RangeEpoch(message.epoch),
         ..ReadSpec::default()
     };
@@ -134,7 +136,7 @@ pub(super) fn read_from(message: peer::ForwardRead) -> Result<(ReadSpec, Query),
 }
 
 /// Encodes the response to a forwarded read.
-pub(super) fn served_message(served: ReadResponse) -> ForwardResponse {
+pub(super) fn read_response_message(served: ReadResponse) -> ForwardResponse {
     let mut response = ForwardResponse {
         header: Some(convert::header(&served.header)),
         now_ms: served.now_ms,
@@ -142,15 +144,15 @@ pub(super) fn served_message(served: ReadResponse) -> ForwardResponse {
         ..ForwardResponse::default()
     };
     match served.reply {
-        Reply::Get(entry) => response.found = vec![entry.into_wire()],
-        Reply::GetMany(entries) => response.found = entries.into_wire(),
-        Reply::Page(page) => {
+        QueryResult::Get(entry) => response.found = vec![entry.into_wire()],
+        QueryResult::GetMany(entries) => response.found = entries.into_wire(),
+        QueryResult::Page(page) => {
             response.entries = page.entries.into_wire();
             response.resume_key = page.resume;
             response.next_is_long = page.next_is_long;
         }
-        Reply::Unchanged(is_unchanged) => response.unchanged = is_unchanged,
-        Reply::Lease(lease) => {
+        QueryResult::Unchanged(is_unchanged) => response.unchanged = is_unchanged,
+        QueryResult::Lease(lease) => {
             response.lease = Some(peer::ForwardLeaseState {
                 found: lease.is_some(),
                 ttl_ms: lease.as_ref().map_or(0, |lease| lease.ttl_ms),
@@ -158,22 +160,22 @@ pub(super) fn served_message(served: ReadResponse) -> ForwardResponse {
                 keys: lease.map(|lease| lease.keys).unwrap_or_default(),
             });
         }
-        Reply::Leases(leases) => response.leases = leases.into_wire(),
-        Reply::Lock(state) => response.lock = Some(state.into_wire()),
-        Reply::Locks(locks) => response.locks = locks.into_wire(),
-        Reply::Versions(found) => {
+        QueryResult::Leases(leases) => response.leases = leases.into_wire(),
+        QueryResult::Lock(state) => response.lock = Some(state.into_wire()),
+        QueryResult::Locks(locks) => response.locks = locks.into_wire(),
+        QueryResult::Versions(found) => {
             response.versions = found.events.into_iter().map(convert::event).collect();
             response.versions_complete = found.is_complete;
         }
-        Reply::Size(kv::SizePage { live, stored_bytes, resume }) => {
+        QueryResult::Size(kv::SizePage { live, stored_bytes, resume }) => {
             let kv::LiveData { keys, bytes } = live;
             response.size = Some(peer::ForwardSize { keys, bytes, stored_bytes });
             response.resume_key = resume;
         }
-        Reply::Etcd(Ok(etcd)) => response.etcd = Some(etcd.into_wire()),
-        Reply::Etcd(Err(refusal)) => response.error = Some(refused(&refusal).info()),
-        Reply::Role => {}
-        Reply::Token(token) => response.token = token,
+        QueryResult::Etcd(Ok(etcd)) => response.etcd = Some(etcd.into_wire()),
+        QueryResult::Etcd(Err(refusal)) => response.error = Some(refused(&refusal).info()),
+        QueryResult::Role => {}
+        QueryResult::Token(token) => response.token = token,
     }
     response
 }
@@ -188,40 +190,41 @@ pub(super) fn served(
     let now_ms = response.now_ms;
     let staleness = response.staleness.map(convert::staleness_from);
     let reply = match query {
-        Query::Get(_) => Reply::Get(required(response.found.into_iter().next(), "a key")?),
+        Query::Get(_) => QueryResult::Get(required(response.found.into_iter().next(), "a key")?),
         Query::GetMany(keys) if keys.len() == response.found.len() => {
-            Reply::GetMany(WireForm::from_wire(response.found)?)
+            QueryResult::GetMany(WireForm::from_wire(response.found)?)
         }
-        Query::GetMany(_) => return Err(short("a key")),
-        Query::Scan(_) => Reply::Page(Page {
+        Query::GetMany(_) => return Err(missing_field_error("a key")),
+        Query::Scan(_) => QueryResult::Page(Page {
             entries: WireForm::from_wire(response.entries)?,
             resume: response.resume_key,
             next_is_long: response.next_is_long,
         }),
-        Query::Unchanged(_) => Reply::Unchanged(response.unchanged),
+        Query::Unchanged(_) => QueryResult::Unchanged(response.unchanged),
         Query::Lease { .. } => {
-            let lease = response.lease.ok_or_else(|| short("the lease"))?;
+            let lease = response.lease.ok_or_else(|| missing_field_error("the lease"))?;
             let peer::ForwardLeaseState { found, ttl_ms, expires_at_ms, keys } = lease;
             let state = LeaseState { ttl_ms, expires_at_ms, keys, held: None };
-            Reply::Lease(found.then_some(state))
+            QueryResult::Lease(found.then_some(state))
         }
-        Query::Leases(_) => Reply::Leases(WireForm::from_wire(response.leases)?),
-        Query::Lock(_) => Reply::Lock(required(response.lock, "the lock")?),
-        Query::Locks(_) => Reply::Locks(WireForm::from_wire(response.locks)?),
+        Query::Leases(_) => QueryResult::Leases(WireForm::from_wire(response.leases)?),
+        Query::Lock(_) => QueryResult::Lock(required(response.lock, "the lock")?),
+        Query::Locks(_) => QueryResult::Locks(WireForm::from_wire(response.locks)?),
         Query::Versions(_) => {
             let events = response.versions.into_iter().map(convert::event_from);
-            let events = events.collect::<Option<_>>().ok_or_else(|| short("a version"))?;
-            Reply::Versions(kv::Versions { events, is_complete: response.versions_complete })
+            let events =
+                events.collect::<Option<_>>().ok_or_else(|| missing_field_error("a version"))?;
+            QueryResult::Versions(kv::Versions { events, is_complete: response.versions_complete })
         }
         Query::Size(_) => {
-            let size = response.size.ok_or_else(|| short("the size"))?;
+            let size = response.size.ok_or_else(|| missing_field_error("the size"))?;
             let peer::ForwardSize { keys, bytes, stored_bytes } = size;
             let live = kv::LiveData { keys, bytes };
-            Reply::Size(kv::SizePage { live, stored_bytes, resume: response.resume_key })
+            QueryResult::Size(kv::SizePage { live, stored_bytes, resume: response.resume_key })
         }
-        Query::Etcd(_) => Reply::Etcd(Ok(required(response.etcd, "the transaction")?)),
-        Query::Role(_) => Reply::Role,
-        Query::Authenticate { .. } => Reply::Token(response.token),
+        Query::Etcd(_) => QueryResult::Etcd(Ok(required(response.etcd, "the transaction")?)),
+        Query::Role(_) => QueryResult::Role,
+        Query::Authenticate { .. } => QueryResult::Token(response.token),
     };
     Ok(ReadResponse { header, now_ms, staleness, reply })
 }
@@ -262,24 +265,24 @@ fn etcd_from(bytes: Bytes) -> Result<kv::command::EtcdTxn, ApiError> {
 
 /// Decodes a field that the response to the query must have.
 fn required<T: WireForm<M>, M>(field: Option<M>, what: &str) -> Result<T, ApiError> {
-    T::from_wire(field.ok_or_else(|| short(what))?)
+    T::from_wire(field.ok_or_else(|| missing_field_error(what))?)
 }
 
-fn short(what: &str) -> ApiError {
+fn missing_field_error(what: &str) -> ApiError {
     ApiError::Internal(format!("the response to a forwarded read is missing {what}"))
 }
 
 /// Decodes the response to a forwarded command.
-pub(super) fn proposed(mut response: ForwardResponse) -> Result<Proposed, ApiError> {
+pub(super) fn proposed(mut response: ForwardResponse) -> Result<CommandResult, ApiError> {
     refusal(&mut response)?;
     let header = header(&response);
-    Ok(Proposed {
+    Ok(CommandResult {
         header,
         items: response.outcomes.into_iter().map(outcome::from_message).collect(),
     })
 }
 
-pub(super) fn proposed_message(proposed: Proposed) -> ForwardResponse {
+pub(super) fn command_result_message(proposed: CommandResult) -> ForwardResponse {
     ForwardResponse {
         header: Some(convert::header(&proposed.header)),
         outcomes: proposed.items.into_iter().map(outcome::to_message).collect(),
@@ -330,7 +333,7 @@ mod tests {
             min: Some(Point { revision: Revision(4), clock_ms: 9 }),
             at: Some(Point { revision: Revision(3), clock_ms: 0 }),
             is_admitted: true,
-            is_one_of_many: true,
+            is_multi_range: true,
             epoch: RangeEpoch(3),
             ..ReadSpec::default()
         };
@@ -367,9 +370,9 @@ mod tests {
 
     #[test]
     fn the_answer_of_another_node_tells_the_present_time_of_the_range() {
-        let (header, reply) = (Header::default(), Reply::Get(None));
+        let (header, reply) = (Header::default(), QueryResult::Get(None));
         let there = ReadResponse { header, now_ms: 7, staleness: None, reply };
-        let here = served(served_message(there), &Query::Get("k".into())).unwrap();
+        let here = served(read_response_message(there), &Query::Get("k".into())).unwrap();
         assert_eq!(here.now_ms, 7);
     }
 

@@ -6,7 +6,7 @@
 //! again. Only the first node retries, and only operations that certainly changed nothing.
 //!
 //! Terms:
-//! * A `Call` holds the caller's identity and the deadline. A *direct* one must be served here.
+//! * A *direct* request must be served by this node, without forwarding.
 //! * A `Locator` states what a request addresses, such as a position. Each attempt resolves it to a
 //!   `Target`: a range, with its presumed leader and its *epoch*, which each split increases.
 //! * A *hint* is the leader that a replica named when it rejected the previous attempt.
@@ -62,13 +62,13 @@ use crate::local::Executor;
 use crate::memory::{ResponseBudget, too_large};
 use crate::parts::GatewayParts;
 use crate::permissions::Authorizer;
-use crate::query::{ItemResult, Proposed, Query, ReadResponse, ReadSpec, Reply};
+use crate::query::{CommandResult, ItemResult, Query, QueryResult, ReadResponse, ReadSpec};
 use crate::timing::{add_trace_id, reported_times};
 use crate::topology::{Locator, Target, Topology, not_hosted, with_id};
 use crate::types::{ApiError, Call, Header, ReadLevel, SessionTag};
 use crate::validation::Validator;
-use failures::Failures;
-use leaderless::Leaderless;
+use failures::RecentFailures;
+use leaderless::LeaderlessVoters;
 use seen_revisions::SeenRevisions;
 pub use seen_revisions::ShownRevisions;
 use sessions::lacks_session;
@@ -77,7 +77,7 @@ use suspension::{MapRefresher, SUSPENDED_WAIT};
 pub(crate) use coordinators::CoordinatorResult;
 #[cfg(test)]
 pub(crate) use outcome::to_message;
-pub(crate) use retries::Retries;
+pub(crate) use retries::RetryBackoff;
 pub(crate) use splits::fan_out;
 
 /// Time reserved for sending the response, so that the client receives the error before its own
@@ -102,9 +102,9 @@ pub(crate) struct Router {
     /// The newest revisions that clients have seen through this node, for monotonic reads.
     seen: Arc<SeenRevisions>,
     /// The voters that have reported that their range has no leader.
-    leaderless: Arc<Leaderless>,
+    leaderless: Arc<LeaderlessVoters>,
     /// The ranges for which forwarding has failed recently.
-    failures: Arc<Failures>,
+    failures: Arc<RecentFailures>,
     /// Refreshes the map when a range rejects all clients, since another keyspace may have taken
     /// over the name of its keyspace.
     refresher: Arc<MapRefresher>,
@@ -179,22 +179,22 @@ impl Router {
         call: &Call,
         locator: Locator<'_>,
         mut command: kv::Command,
-    ) -> Result<Proposed, ApiError> {
+    ) -> Result<CommandResult, ApiError> {
         debug_assert!(
             self.validator.validate(&call.identity, &command).is_ok(),
             "limits unchecked"
         );
         let mut session_provided_to = None;
-        let mut retries = Retries::new(call.deadline);
+        let mut retries = RetryBackoff::new(call.deadline);
         let mut hint = None;
         loop {
             let error = match self.topology.resolve(locator) {
                 Ok(target) => {
-                    command.epoch = target.planned.0;
+                    command.epoch = target.expected_epoch.0;
                     let attempt =
                         apart(pin!(self.execute_once(call, &target, hint, &mut command))).await;
                     match attempt {
-                        Ok(mut proposed) => match proposed.elsewhere() {
+                        Ok(mut proposed) => match proposed.misrouted_error() {
                             Some(error) if !call.direct => {
                                 assert_not_executed(&proposed);
                                 error.clone()
@@ -216,13 +216,13 @@ impl Router {
                                 return Ok(proposed);
                             }
                         },
-                        Err(error) => self.note_refusal(target.range, error),
+                        Err(error) => self.learn_from_error(target.range, error),
                     }
                 }
                 Err(error) if error.is_split() => return Err(error),
                 Err(error) => error,
             };
-            hint = self.again(call, &mut retries, error).await?;
+            hint = self.back_off_or_fail(call, &mut retries, error).await?;
         }
     }
 
@@ -237,7 +237,7 @@ impl Router {
         spec: &ReadSpec,
         query: &Query,
     ) -> Result<ReadResponse, ApiError> {
-        let mut retries = Retries::new(call.deadline);
+        let mut retries = RetryBackoff::new(call.deadline);
         let mut hint = None;
         let mut at_leader = spec.level == ReadLevel::Lease;
         let mut too_stale = None;
@@ -245,13 +245,13 @@ impl Router {
             let error = match self.topology.resolve(locator) {
                 Ok(target) => {
                     let destination = self.route_read(call, &target, hint, at_leader);
-                    let spec = spec.at_range(target.range, target.planned);
+                    let spec = spec.at_range(target.range, target.expected_epoch);
                     match self.read_once(call, &target, destination, &spec, query).await {
                         Ok(served) => {
-                            self.note_epoch(&target, served.header.epoch);
+                            self.record_epoch(&target, served.header.epoch);
                             return Ok(served);
                         }
-                        Err(error) => self.note_refusal(target.range, error),
+                        Err(error) => self.learn_from_error(target.range, error),
                     }
                 }
                 Err(error) if error.is_split() => return Err(error),
@@ -266,7 +266,7 @@ impl Router {
                 at_leader = true;
                 continue;
             }
-            hint = match self.again(call, &mut retries, error).await {
+            hint = match self.back_off_or_fail(call, &mut retries, error).await {
                 Ok(hint) => hint,
                 // "Too stale" is more informative than that another replica is unreachable.
                 Err(error) if error.is_elsewhere() => return Err(too_stale.unwrap_or(error)),
@@ -279,10 +279,10 @@ impl Router {
 
     /// Backs off before the next attempt, or returns `error` if the request must not be retried.
     /// Returns the leader to try next, if the error has a hint.
-    pub(crate) async fn again(
+    pub(crate) async fn back_off_or_fail(
         &self,
         call: &Call,
-        retries: &mut Retries,
+        retries: &mut RetryBackoff,
         error: ApiError,
     ) -> Result<Option<NodeId>, ApiError> {
         if call.direct || !error.is_elsewhere() {
@@ -312,21 +312,21 @@ impl Router {
         target: &Target,
         hint: Option<NodeId>,
         command: &mut kv::Command,
-    ) -> Result<Proposed, ApiError> {
+    ) -> Result<CommandResult, ApiError> {
         match self.route_to_leader(call, target, hint)? {
             Destination::Local(replica) => {
                 let who = &call.identity;
                 let proposed = self.executor.propose(&replica, who, command, call.deadline).await?;
-                self.note_outcomes(target, &proposed);
+                self.record_epochs(target, &proposed);
                 Ok(proposed)
             }
             Destination::Remote(node) => {
                 let work = Work::Command(command.to_bytes());
                 let response = self.send(call, target.range, node, work).await;
-                let response = response.map_err(|error| unsent(error, call))?;
+                let response = response.map_err(|error| forward_error(error, call))?;
                 let proposed = messages::proposed(response)?;
-                self.note_outcomes(target, &proposed);
-                self.note_seen(&proposed.header);
+                self.record_epochs(target, &proposed);
+                self.record_seen_revision(&proposed.header);
                 Ok(proposed)
             }
         }
@@ -348,15 +348,15 @@ impl Router {
                 apart(pin!(read)).await
             }
             Destination::Local(replica) => {
-                self.read_here(&replica, &call.identity, spec, query, call.deadline).await
+                self.read_locally(&replica, &call.identity, spec, query, call.deadline).await
             }
             Destination::Remote(node) => {
                 let work = Work::Read(messages::read_message(spec, query));
                 let response = self.send(call, target.range, node, work).await;
                 let response = response.map_err(|error| ApiError::NotHere(error.to_string()))?;
                 let served = messages::served(response, query)?;
-                self.note_epoch(target, served.header.epoch);
-                self.note_seen(&served.header);
+                self.record_epoch(target, served.header.epoch);
+                self.record_seen_revision(&served.header);
                 charge_response(&spec.size_budget, &served.reply)?;
                 Ok(served)
             }
@@ -365,7 +365,7 @@ impl Router {
 
     /// Reads from a local voter. If that voter has lost contact with its leader or is lagging, a
     /// read that has to wait fails early, with an error that makes the caller try another voter.
-    async fn read_here(
+    async fn read_locally(
         &self,
         replica: &Replica,
         who: &Identity,
@@ -377,9 +377,16 @@ impl Router {
             && replica.replication_state() != ReplicationState::Current;
         let limit =
             if waits_for_leader { deadline.min(Deadline::after(CUT_OFF_MAX)) } else { deadline };
-        let stranded = self.stranded(replica, spec);
-        let served =
-            apart(pin!(self.executor.query(replica, who, spec, query, limit, stranded))).await;
+        let wait_until_disconnected = self.wait_until_disconnected(replica, spec);
+        let served = apart(pin!(self.executor.query(
+            replica,
+            who,
+            spec,
+            query,
+            limit,
+            wait_until_disconnected
+        )))
+        .await;
         served.map_err(|error| match error {
             ApiError::Deadline(reason) if waits_for_leader && !deadline.has_passed() => {
                 ApiError::NoQuorum(reason)
@@ -395,11 +402,11 @@ impl Router {
         target: &Target,
         hint: Option<NodeId>,
     ) -> Result<Destination, ApiError> {
-        self.lead_from(call, target, hint, self.topology.voter(target.range))
+        self.route_to_leader_with(call, target, hint, self.topology.local_voter(target.range))
     }
 
     /// Does the same for a caller that has looked up this node's voter.
-    fn lead_from(
+    fn route_to_leader_with(
         &self,
         call: &Call,
         target: &Target,
@@ -433,12 +440,12 @@ impl Router {
         hint: Option<NodeId>,
         at_leader: bool,
     ) -> Result<Destination, ApiError> {
-        let local = self.topology.voter(target.range);
+        let local = self.topology.local_voter(target.range);
         if at_leader {
             let is_cut_off =
                 |r: &Replica| r.replication_state() == ReplicationState::CutOff && !leads(r);
             if call.direct || hint.is_some() || !local.as_ref().is_some_and(is_cut_off) {
-                return self.lead_from(call, target, hint, local);
+                return self.route_to_leader_with(call, target, hint, local);
             }
             // The leader that the replica remembers is the one that it does not hear.
             let anyone = Target::anywhere(target.range);
@@ -511,7 +518,7 @@ impl Router {
         let request = self.forward_request(call, range, work, left);
         let response = self.send_request(node, request, left).await;
         if let (true, Ok(response)) = (needs_leader, &response) {
-            self.leaderless.note(range, node, response);
+            self.leaderless.record(range, node, response);
         }
         response
     }
@@ -548,7 +555,7 @@ impl Router {
         peer::ForwardRequest {
             range_id: range.0,
             deadline_ms: millis(left),
-            user: self.authorizer.vouched(&call.identity).to_owned(),
+            user: self.authorizer.authenticated_name(&call.identity).to_owned(),
             token: call.identity.token().map(Bytes::copy_from_slice),
             users_revision: self.authorizer.roles.revision(),
             work: Some(work),
@@ -573,13 +580,13 @@ pub fn answer_by(time: Duration) -> Deadline {
 }
 
 /// Asserts that every item of a command that is about to be sent again was rejected.
-fn assert_not_executed(proposed: &Proposed) {
+fn assert_not_executed(proposed: &CommandResult) {
     let is_rejected = |item: &ItemResult| item.as_ref().is_err_and(|error| !error.is_unknown());
     assert!(proposed.items.iter().all(is_rejected), "a command that may have run is repeated");
 }
 
 /// Converts the error of a forwarded mutation that got no response.
-fn unsent(error: ForwardError, call: &Call) -> ApiError {
+fn forward_error(error: ForwardError, call: &Call) -> ApiError {
     match error {
         ForwardError::NotSent(..) => ApiError::NoQuorum(error.to_string()),
         ForwardError::Unknown(..) => ApiError::OutcomeUnknown {
@@ -593,8 +600,8 @@ fn unsent(error: ForwardError, call: &Call) -> ApiError {
 ///
 /// # Errors
 /// [`ApiError::TooLarge`].
-fn charge_response(size_budget: &ResponseBudget, reply: &Reply) -> Result<(), ApiError> {
-    let Reply::GetMany(found) = reply else { return Ok(()) };
+fn charge_response(size_budget: &ResponseBudget, reply: &QueryResult) -> Result<(), ApiError> {
+    let QueryResult::GetMany(found) = reply else { return Ok(()) };
     let bytes = found.iter().flatten().map(|entry| entry.key.len() + entry.value.len()).sum();
     let taken = size_budget.begin();
     if !taken.add(bytes) {
@@ -615,7 +622,7 @@ mod tests {
         let value = Bytes::from(vec![0; REQUEST_BYTES_MAX / 2]);
         let entry = kv::Entry { key: "k".into(), value, ..kv::Entry::default() };
         let (size_budget, reply) =
-            (ResponseBudget::default(), Reply::GetMany(vec![None, Some(entry)]));
+            (ResponseBudget::default(), QueryResult::GetMany(vec![None, Some(entry)]));
         assert_eq!(charge_response(&size_budget, &reply), Ok(()));
         assert!(matches!(charge_response(&size_budget, &reply), Err(ApiError::TooLarge { .. })));
     }

@@ -2,11 +2,11 @@
 //!
 //! A normal backup may read any voter. A *salvage*, which is a backup taken without a quorum, reads
 //! the replica on the node that its request specifies. A range's *epoch* counts its splits, and a
-//! replica serves a page only if its range is at the `planned` epoch, the one for which the request
+//! replica serves a page only if its range is at `expected_epoch`, the one for which the request
 //! was routed. 0 accepts any.
 //!
 //! A *range* is a shard, and a *page* is one batch of its records. `topology.resolve` finds the
-//! range of a query. `note_refusal` records the split that an error may report, so that the next
+//! range of a query. The router records the split that an error may report, so that the next
 //! attempt is routed correctly.
 
 use std::time::Duration;
@@ -20,7 +20,7 @@ use holdfast_wire::peer::v1::{ForwardRead, ForwardRequest, ForwardResponse};
 use holdfast_wire::v1;
 use prost::Message;
 
-use super::{Destination, Retries, Router, answer_by};
+use super::{Destination, RetryBackoff, Router, answer_by};
 use crate::auth::Identity;
 use crate::backup_messages::{self, PageQuery};
 use crate::convert;
@@ -37,15 +37,14 @@ impl Router {
         if let Some(node) = query.salvaged_from() {
             return self.salvage(call, node, query).await;
         }
-        let mut retries = Retries::new(call.deadline);
+        let mut retries = RetryBackoff::new(call.deadline);
         let mut prefers_remote = false;
         loop {
             let error = match self.page_once(call, query, prefers_remote).await {
                 Ok(page) => return Ok(page),
                 Err(error) => error,
             };
-            // Backs off, or returns the error if the request must not be retried.
-            self.again(call, &mut retries, error).await?;
+            self.back_off_or_fail(call, &mut retries, error).await?;
             // Attempts alternate between the preferred replica and one on another node.
             prefers_remote = !prefers_remote;
         }
@@ -61,11 +60,13 @@ impl Router {
         let (any, mut range) = (RangeEpoch(0), self.topology.resolve(query.locator())?.range);
         loop {
             let page = match node == self.topology.local.node() {
-                true => self.page_here(range, any, &call.identity, query, call.deadline).await,
-                false => self.page_there(call, range, any, node, query).await,
+                true => {
+                    self.read_page_locally(range, any, &call.identity, query, call.deadline).await
+                }
+                false => self.read_page_remotely(call, range, any, node, query).await,
             };
             let Err(error @ ApiError::Split { .. }) = page else { return page };
-            let error = self.note_refusal(range, error);
+            let error = self.learn_from_error(range, error);
             let next = self.topology.resolve(query.locator())?.range;
             if std::mem::replace(&mut range, next) == next {
                 return Err(error);
@@ -79,7 +80,7 @@ impl Router {
         query: &PageQuery,
         prefers_remote: bool,
     ) -> Result<v1::BackupReadResponse, ApiError> {
-        let Target { range, planned, .. } = self.topology.resolve(query.locator())?;
+        let Target { range, expected_epoch, .. } = self.topology.resolve(query.locator())?;
         // The leader is not preferred, since it is busy with writes.
         let anyone = Target::anywhere(range);
         let destination = match prefers_remote.then(|| self.any_host(&anyone)) {
@@ -89,18 +90,22 @@ impl Router {
         };
         let page = match destination {
             Destination::Local(replica) => {
-                self.executor.page(&replica, planned, &call.identity, query, call.deadline).await
+                self.executor
+                    .page(&replica, expected_epoch, &call.identity, query, call.deadline)
+                    .await
             }
-            Destination::Remote(node) => self.page_there(call, range, planned, node, query).await,
+            Destination::Remote(node) => {
+                self.read_page_remotely(call, range, expected_epoch, node, query).await
+            }
         };
-        page.map_err(|error| self.note_refusal(range, error))
+        page.map_err(|error| self.learn_from_error(range, error))
     }
 
-    async fn page_there(
+    async fn read_page_remotely(
         &self,
         call: &Call,
         range: RangeId,
-        planned: RangeEpoch,
+        expected_epoch: RangeEpoch,
         node: NodeId,
         query: &PageQuery,
     ) -> Result<v1::BackupReadResponse, ApiError> {
@@ -109,7 +114,7 @@ impl Router {
             // leader.
             level: convert::level(ReadLevel::Follower).into(),
             query: Some(PeerQuery::Backup(query.message.encode_to_vec().into())),
-            epoch: planned.0,
+            epoch: expected_epoch.0,
             ..ForwardRead::default()
         };
         let response = self.send(call, range, node, Work::Read(read)).await;
@@ -128,7 +133,7 @@ impl Router {
     pub(super) async fn serve_page(
         &self,
         request: &ForwardRequest,
-        (page, planned): (Bytes, RangeEpoch),
+        (page, expected_epoch): (Bytes, RangeEpoch),
     ) -> Result<ForwardResponse, ApiError> {
         let message = v1::BackupReadRequest::decode(page).map_err(|error| {
             ApiError::Malformed(format!("cannot decode the forwarded page request: {error}"))
@@ -137,30 +142,31 @@ impl Router {
         let time = Duration::from_millis(request.deadline_ms);
         let deadline = answer_by(self.validator.limits.deadline(Some(time)));
         let who = Identity::of_peer(&request.user, request.token.as_deref());
-        let page =
-            self.page_here(RangeId(request.range_id), planned, &who, &query, deadline).await?;
+        let page = self
+            .read_page_locally(RangeId(request.range_id), expected_epoch, &who, &query, deadline)
+            .await?;
         backup_messages::check_sendable(&page)?;
         Ok(ForwardResponse { backup: page.encode_to_vec().into(), ..ForwardResponse::default() })
     }
 
     /// Reads a page from this node's replica. For a salvage, that need not be a voter.
-    pub(crate) async fn page_here(
+    pub(crate) async fn read_page_locally(
         &self,
         range: RangeId,
-        planned: RangeEpoch,
+        expected_epoch: RangeEpoch,
         who: &Identity,
         query: &PageQuery,
         deadline: Deadline,
     ) -> Result<v1::BackupReadResponse, ApiError> {
         let replica = match query.salvaged_from() {
-            None => self.topology.hosted(range)?,
+            None => self.topology.require_local_voter(range)?,
             Some(node) => self.topology.local.replica(range).ok_or_else(|| {
                 let (node, range) = (node.0, range.0);
                 let text = format!("node {node} has no running replica of range {range}");
                 ApiError::FailedPrecondition(text)
             })?,
         };
-        self.executor.page(&replica, planned, who, query, deadline).await
+        self.executor.page(&replica, expected_epoch, who, query, deadline).await
     }
 }
 

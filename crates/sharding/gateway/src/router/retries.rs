@@ -15,16 +15,16 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Growing pauses with jitter, until a deadline.
 #[derive(Debug)]
-pub(crate) struct Retries {
+pub(crate) struct RetryBackoff {
     backoff: Backoff,
     deadline: Deadline,
     /// Whether a hint was followed without delay since the last pause.
     hinted: bool,
-    /// The deadline that the first call of [`Retries::is_within`] has set.
+    /// The deadline that the first call of [`RetryBackoff::is_within`] has set.
     patience: Option<Deadline>,
 }
 
-impl Retries {
+impl RetryBackoff {
     /// Starts with the shortest pause.
     pub fn new(deadline: Deadline) -> Self {
         Self {

@@ -8,9 +8,8 @@
 //! that arrive before the local replica has reached that point have to wait.
 //!
 //! A *range* is a shard with its own revisions, and *range time* is its replicated clock, by which
-//! keys expire. *Seen* and *shown* both mean returned to a client of this node. A `Locator`
-//! addresses the range of a read, and a `ReadSpec` has its options; `min` is the oldest point that
-//! it may see.
+//! keys expire. *Seen* means returned to a client of this node. A `Locator` addresses the range of
+//! a read, and a `ReadSpec` has its options; `min` is the oldest point that it may see.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +28,7 @@ use crate::types::{ApiError, Call, Header, Point, ReadLevel};
 /// reaches it in time, the read returns what this node has.
 const SEEN_WAIT: Duration = Duration::from_millis(100);
 
-/// The newest points that clients were shown, by range.
+/// The newest points that clients have seen, by range.
 #[derive(Debug, Default)]
 pub(super) struct SeenRevisions {
     points: Mutex<BTreeMap<RangeId, Point>>,
@@ -82,7 +81,7 @@ impl Router {
     }
 
     /// Records the point of another node's response.
-    pub(super) fn note_seen(&self, header: &Header) {
+    pub(super) fn record_seen_revision(&self, header: &Header) {
         let point = Point { revision: header.revision, clock_ms: header.clock_ms };
         self.add_seen(&mut self.seen.points.lock(), header.range, point);
     }
@@ -92,8 +91,8 @@ impl Router {
         add(points, range, point, map.ranges.len(), |range| map.ranges.contains_key(&range));
     }
 
-    /// The newest point of a range that clients were shown by other nodes, or by replicas that have
-    /// left this one.
+    /// The newest point of a range that clients have seen from other nodes, or from replicas that
+    /// have left this one.
     fn seen(&self, range: RangeId) -> Option<Point> {
         let mut points = self.seen.points.lock();
         // The node returns it only once. Under the lock, no other call can miss it meanwhile.
@@ -103,14 +102,14 @@ impl Router {
         points.get(&range).copied()
     }
 
-    /// The newest point of a range that clients were shown and this node has not reached.
+    /// The newest point of a range that clients have seen and this node has not reached.
     fn seen_ahead(&self, range: RangeId) -> Option<Point> {
         // The replica is looked up first: if it has left the node by then, `seen` includes its last
         // point.
         let replica = self.topology.local.replica(range);
         let seen = self.seen(range);
         let Some(replica) = replica else { return seen };
-        if !self.topology.votes(range, &replica) {
+        if !self.topology.is_voting(range, &replica) {
             // The local replica no longer votes, but may have served reads until now. The replica
             // that serves the next read may lag behind it.
             let here = replica.reader().point();
@@ -126,12 +125,12 @@ impl Router {
         None
     }
 
-    /// The newest revision of a range that clients were shown; 0 if this node has reached it.
+    /// The newest revision of a range that clients have seen; 0 if this node has reached it.
     pub(crate) fn seen_revision(&self, range: RangeId) -> Revision {
         self.seen_ahead(range).map_or(Revision(0), |seen| seen.revision)
     }
 
-    /// Reads from any replica, but nothing older than what this node has shown its clients.
+    /// Reads from any replica, but nothing older than what this node's clients have seen.
     pub(crate) async fn read_monotonic(
         &self,
         call: &Call,
@@ -141,7 +140,7 @@ impl Router {
     ) -> Result<ReadResponse, ApiError> {
         let ahead = match spec.level {
             ReadLevel::Follower => self.topology.resolve(locator).ok().map(|target| target.range),
-            // The leader has everything that clients were shown.
+            // The leader has everything that clients have seen.
             ReadLevel::Linearizable | ReadLevel::Lease => None,
         };
         let ahead = ahead.and_then(|range| Some((range, self.seen_ahead(range)?)));

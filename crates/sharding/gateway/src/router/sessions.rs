@@ -13,9 +13,9 @@
 //!   longest pause between two attempts of a write.
 //!
 //! A range's *epoch* is 1 at first, and increases with each split. The `routes` know the recent
-//! splits, and call a child *new* until the map has listed it for 2 s. `Proposed` is the result of
-//! a command, with one outcome for each operation (*item*). A session's `watermark` is the lowest
-//! sequence number that its client may still retry.
+//! splits, and call a child *new* until the map has listed it for 2 s. A command has one *item* for
+//! each operation. A session's `watermark` is the lowest sequence number that its client may still
+//! retry.
 //!
 //! Invariants:
 //! * A child gets a session only if it is open at the child's parent.
@@ -33,7 +33,7 @@ use holdfast_runtime::{Deadline, sleep};
 use holdfast_wire::v1::ErrorInfo;
 
 use super::Router;
-use crate::query::{ItemResult, Proposed};
+use crate::query::{CommandResult, ItemResult};
 use crate::topology::Locator;
 use crate::types::{ApiError, Call, Header};
 
@@ -122,7 +122,7 @@ impl Router {
     /// Replaces `SessionExpired` from a new child with `Split`, which makes the client refresh its
     /// map. With an older map, it has opened the session at the parent, and would do so with every
     /// new session ID.
-    pub(super) fn defer_expiry(&self, range: RangeId, proposed: &mut Proposed) {
+    pub(super) fn defer_expiry(&self, range: RangeId, proposed: &mut CommandResult) {
         if proposed.items.iter().any(is_expired) && self.defers_expiry(range) {
             for item in proposed.items.iter_mut().filter(|item| is_expired(item)) {
                 *item = Err(ApiError::Split { epoch: proposed.header.epoch });
@@ -139,7 +139,10 @@ impl Router {
     /// Marks the items of a batch as retryable if they failed with `SessionExpired` after a split.
     /// SDKs before 0.1.0 would treat the items as invalid, and their `holdfast load` would skip
     /// them. Later SDKs go by the error code, which stays the same.
-    pub(crate) fn allow_retry_of_overtaken(&self, Proposed { header, items }: &mut Proposed) {
+    pub(crate) fn mark_expired_items_retryable(
+        &self,
+        CommandResult { header, items }: &mut CommandResult,
+    ) {
         let routes = &self.topology.map.routes;
         // `expects_retries`: clients may still retry writes from before they learned of a split.
         let follows_split = || routes.expects_retries() || routes.is_new_child(header.range);
@@ -153,7 +156,7 @@ impl Router {
 }
 
 /// Whether nothing was executed because the session is not open in the range.
-pub(super) fn lacks_session(Proposed { items, .. }: &Proposed) -> bool {
+pub(super) fn lacks_session(CommandResult { items, .. }: &CommandResult) -> bool {
     // An item whose key a split has given to another range.
     let is_foreign = |item: &ItemResult| item.as_ref().is_err_and(ApiError::is_split);
     items.iter().all(|item| is_expired(item) || is_foreign(item)) && items.iter().any(is_expired)

@@ -10,10 +10,9 @@
 //! given 50..100 to range 2, and rejects the request with epoch 2. The router records that epoch,
 //! and repeats the request for 0..50 in range 1 and for 50..100 in range 2.
 //!
-//! Each such pair of a range and a span is a [`Part`]. Its `Subject` says which hashes the request
-//! needs: with `Position`, a single hash, it continues only in the half that has it. A `Locator` is
-//! the address of a request, and resolves to a `Target`: a range with its known epoch. `again`
-//! backs off before a retry, or returns the error if there must be none.
+//! Each such pair of a range and a span is a [`RangeSpan`]. A request for a single hash continues
+//! only in the half that has it. A `Locator` is the address of a request, and resolves to a
+//! `Target`: a range with its known epoch.
 //!
 //! Invariants:
 //! * Only a request that was refused is divided, so nothing is executed twice.
@@ -27,11 +26,11 @@ use holdfast_model::limits::RANGES_PER_KEYSPACE_MAX;
 use holdfast_model::{RangeEpoch, RangeId, Span};
 use holdfast_runtime::few_at_once;
 
-use super::{Retries, Router};
+use super::{RetryBackoff, Router};
 use crate::auth::Identity;
-use crate::query::{Proposed, Query, ReadResponse, ReadSpec};
+use crate::query::{CommandResult, Query, ReadResponse, ReadSpec};
 use crate::token::Token;
-use crate::topology::{Locator, Part, Subject, Target};
+use crate::topology::{Locator, RangeSpan, RequestedPositions, Target};
 use crate::types::{ApiError, Call, Header, SessionTag};
 
 /// Maximum number of ranges that one request contacts concurrently, as long as they respond.
@@ -53,14 +52,14 @@ pub(crate) async fn fan_out<F: Future>(requests: Vec<F>) -> Vec<F::Output> {
 
 impl Router {
     /// Records the epoch of a response. Cost: one comparison unless the range has split.
-    pub(super) fn note_epoch(&self, target: &Target, epoch: RangeEpoch) {
+    pub(super) fn record_epoch(&self, target: &Target, epoch: RangeEpoch) {
         if epoch > target.epoch {
             self.topology.map.routes.report(target.range, epoch);
         }
     }
 
     /// Records the split that `error` of a replica of `range` may report, and returns the error.
-    pub(crate) fn note_refusal(&self, range: RangeId, error: ApiError) -> ApiError {
+    pub(crate) fn learn_from_error(&self, range: RangeId, error: ApiError) -> ApiError {
         if let ApiError::Split { epoch } = error {
             self.topology.map.routes.report(range, epoch);
         }
@@ -68,11 +67,11 @@ impl Router {
     }
 
     /// Records the epochs in the results of a command.
-    pub(super) fn note_outcomes(&self, target: &Target, proposed: &Proposed) {
-        self.note_epoch(target, proposed.header.epoch);
+    pub(super) fn record_epochs(&self, target: &Target, proposed: &CommandResult) {
+        self.record_epoch(target, proposed.header.epoch);
         for item in &proposed.items {
             if let Err(ApiError::Split { epoch }) = item {
-                self.note_epoch(target, *epoch);
+                self.record_epoch(target, *epoch);
             }
         }
     }
@@ -83,59 +82,59 @@ impl Router {
         call: &Call,
         locator: Locator<'_>,
     ) -> Result<RangeId, ApiError> {
-        let mut retries = Retries::new(call.deadline);
+        let mut retries = RetryBackoff::new(call.deadline);
         loop {
             let range = self.topology.resolve(locator)?.range;
             let Some(epoch) = self.topology.map.routes.missed_epoch(range) else {
                 return Ok(range);
             };
-            self.again(call, &mut retries, ApiError::Split { epoch }).await?;
+            self.back_off_or_fail(call, &mut retries, ApiError::Split { epoch }).await?;
         }
     }
 
-    /// Returns the parts that a scan or watch has to read:
+    /// Returns the ranges that a scan or watch has to read:
     /// * if the client has `named` a range (not 0), those that cover its span, or the spans in
     ///   `token` if there is one;
     /// * otherwise, the range that owns the key hash `position`, or all ranges if that is `None`.
-    pub(crate) async fn plan(
+    pub(crate) async fn plan_ranges(
         &self,
         call: &Call,
         keyspace: &str,
         named: RangeId,
         position: Option<u64>,
         token: Option<&Token>,
-    ) -> Result<Vec<Part>, ApiError> {
+    ) -> Result<Vec<RangeSpan>, ApiError> {
         let seen = token.map(|token| token.seen.as_slice()).unwrap_or_default();
         let mut spans: Vec<Span> = seen.iter().map(|seen| seen.span).collect();
-        let mut subject = Subject::Span;
+        let mut requested = RequestedPositions::Span;
         if named.0 != 0 && spans.is_empty() {
             spans.push(self.topology.span_of(keyspace, named)?);
-            subject = Subject::Range(named);
+            requested = RequestedPositions::Range(named);
         }
         // The token may be from after a split that this node's map lacks: it has 0..50, and
         // `range_across` finds a range with 0..100. Only a seeded bug, which tests enable, skips
         // the wait.
         if self.topology.range_across(keyspace, &spans).is_some() && !defect!(TOKEN_FITTED_TO_MAP) {
             // In a box, because it is rare.
-            Box::pin(self.await_borders(call, keyspace, &spans)).await?;
+            Box::pin(self.await_span_boundaries(call, keyspace, &spans)).await?;
         }
         if named.0 == 0 {
             return self.topology.ranges_at(keyspace, position);
         }
-        let mut parts = Vec::new();
+        let mut range_spans = Vec::new();
         for span in spans {
-            parts.extend(self.topology.parts_within(keyspace, span, subject)?);
+            range_spans.extend(self.topology.range_spans_within(keyspace, span, requested)?);
         }
-        if parts.is_empty() {
+        if range_spans.is_empty() {
             return Err(ApiError::NotHere(format!("range {} does not exist any more", named.0)));
         }
-        Ok(parts)
+        Ok(range_spans)
     }
 
-    /// Waits until no range in this node's routes extends across an end (*border*) of one of
-    /// `spans`, or that range confirms that it has not split. The latter happens if the token is
-    /// from a keyspace that has since been replaced by another of its name, as in a restore.
-    async fn await_borders(
+    /// Waits until no range in this node's routes extends across a boundary of one of `spans`, or
+    /// that range confirms that it has not split. The latter happens if the token is from a
+    /// keyspace that has since been replaced by another of its name, as in a restore.
+    async fn await_span_boundaries(
         &self,
         call: &Call,
         keyspace: &str,
@@ -143,7 +142,7 @@ impl Router {
     ) -> Result<(), ApiError> {
         let own = Call { identity: Identity::system(), ..call.clone() };
         let (spec, query) = (ReadSpec::default(), Query::GetMany(Vec::new()));
-        let mut retries = Retries::new(call.deadline);
+        let mut retries = RetryBackoff::new(call.deadline);
         while let Some(range) = self.topology.range_across(keyspace, spans) {
             let locator = Locator::Range { keyspace, range };
             let known = self.topology.resolve(locator)?.epoch;
@@ -155,27 +154,27 @@ impl Router {
             if epoch <= known {
                 break;
             }
-            self.again(call, &mut retries, ApiError::Split { epoch }).await?;
+            self.back_off_or_fail(call, &mut retries, ApiError::Split { epoch }).await?;
         }
         Ok(())
     }
 
-    /// Executes an operation in `part`, or in its halves if it has split. Returns at least one
-    /// result. Each division narrows a span, which bounds the number of attempts.
+    /// Executes an operation in `range_span`, or in its halves if it has split. Returns at least
+    /// one result. Each division narrows a span, which bounds the number of attempts.
     pub(crate) async fn execute_in(
         &self,
         call: &Call,
         keyspace: &str,
-        part: Part,
+        range_span: RangeSpan,
         session: Option<SessionTag>,
         operation: &kv::Operation,
     ) -> Vec<Result<(Header, kv::Outcome), ApiError>> {
-        let (mut open, mut results) = (vec![part], Vec::new());
-        while let Some(part) = open.pop() {
-            let locator = Locator::Part { keyspace, part };
+        let (mut open, mut results) = (vec![range_span], Vec::new());
+        while let Some(range_span) = open.pop() {
+            let locator = Locator::RangeSpan { keyspace, range_span };
             let result = self.execute_operation(call, locator, session, operation.clone()).await;
             let error = result.as_ref().err();
-            match error.and_then(|error| self.topology.divide(keyspace, part, error)) {
+            match error.and_then(|error| self.topology.divide(keyspace, range_span, error)) {
                 Some(halves) => open.extend(halves.into_iter().rev()),
                 None => results.push(result),
             }
@@ -185,7 +184,7 @@ impl Router {
 
     /// Returns the result that a session has stored for an operation which the keyspace no longer
     /// accepts, without executing it; `None` if it never ran.
-    pub(crate) async fn recall(
+    pub(crate) async fn stored_result(
         &self,
         call: &Call,
         locator: Locator<'_>,
@@ -194,12 +193,12 @@ impl Router {
     ) -> Result<Option<(Header, kv::Outcome)>, ApiError> {
         let items = vec![kv::Item { seq: session.seq, operation: Some(operation) }];
         let mut command = self.validator.command(call, Some(session), items)?;
-        let (mut retries, mut hint) = (Retries::new(call.deadline), None);
+        let (mut retries, mut hint) = (RetryBackoff::new(call.deadline), None);
         loop {
             let target = self.topology.resolve(locator)?;
             command = command.recall_at(target.epoch);
             let error = match self.execute_once(call, &target, hint, &mut command).await {
-                Ok(mut proposed) => match proposed.elsewhere().cloned() {
+                Ok(mut proposed) => match proposed.misrouted_error().cloned() {
                     Some(ApiError::Split { epoch }) if epoch == target.epoch => return Ok(None),
                     Some(error) => error,
                     None => {
@@ -207,26 +206,26 @@ impl Router {
                         return proposed.single().map(Some);
                     }
                 },
-                Err(error) => self.note_refusal(target.range, error),
+                Err(error) => self.learn_from_error(target.range, error),
             };
-            hint = self.again(call, &mut retries, error).await?;
+            hint = self.back_off_or_fail(call, &mut retries, error).await?;
         }
     }
 
-    /// Reads linearizably from `part`, or from its halves in ring order if it has split.
+    /// Reads linearizably from `range_span`, or from its halves in ring order if it has split.
     pub(crate) async fn read_in(
         &self,
         call: &Call,
         keyspace: &str,
-        part: Part,
+        range_span: RangeSpan,
         query: &Query,
     ) -> Result<Vec<ReadResponse>, ApiError> {
-        let (spec, mut open, mut responses) = (ReadSpec::default(), vec![part], Vec::new());
-        while let Some(part) = open.pop() {
-            match self.read(call, Locator::Part { keyspace, part }, &spec, query).await {
+        let (spec, mut open, mut responses) = (ReadSpec::default(), vec![range_span], Vec::new());
+        while let Some(range_span) = open.pop() {
+            match self.read(call, Locator::RangeSpan { keyspace, range_span }, &spec, query).await {
                 Ok(response) => responses.push(response),
                 Err(error) => {
-                    let halves = self.topology.divide(keyspace, part, &error).ok_or(error)?;
+                    let halves = self.topology.divide(keyspace, range_span, &error).ok_or(error)?;
                     open.extend(halves.into_iter().rev());
                 }
             }

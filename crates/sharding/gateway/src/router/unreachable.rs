@@ -8,8 +8,8 @@
 //! it has reached the *point* (revision and time) in `spec.min`. `ReplicationState::Current` means
 //! that the replica votes, hears from its leader and keeps up.
 //!
-//! `topology` is this node's view of the cluster, and `topology.voter` returns its own replica of a
-//! range if that votes. `forward` has the connections to other nodes.
+//! `topology` is this node's view of the cluster, and `topology.local_voter` returns its own
+//! replica of a range if that votes. `forward` has the connections to other nodes.
 
 use std::time::Duration;
 
@@ -30,7 +30,11 @@ const SCAN_PATIENCE: Duration = Duration::from_secs(2);
 impl Router {
     /// Returns an error once `replica` is too disconnected to serve the read. It never returns
     /// while the read can still succeed.
-    pub(super) async fn stranded(&self, replica: &Replica, spec: &ReadSpec) -> ApiError {
+    pub(super) async fn wait_until_disconnected(
+        &self,
+        replica: &Replica,
+        spec: &ReadSpec,
+    ) -> ApiError {
         loop {
             sleep(POLL_INTERVAL).await;
             let receives = replica.replication_state() == ReplicationState::Current;
@@ -73,7 +77,7 @@ impl Router {
                 let is_local = spec.level == ReadLevel::Follower
                     && self
                         .topology
-                        .voter(range)
+                        .local_voter(range)
                         .is_some_and(|replica| !lacks_point(&replica, spec));
                 if !is_local && self.reaches_no_voter(range) {
                     return format!(

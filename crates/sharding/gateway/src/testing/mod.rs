@@ -20,7 +20,9 @@ use holdfast_wire::peer::v1 as peer;
 use holdfast_wire::system::v1::{AuthRecord, AuthUser};
 use holdfast_wire::v1::{self, Permission, Role};
 
-use crate::api::{ApiError, Call, Change, ChangeResponse, ClusterAdmin, Items, Reply, Silent};
+use crate::api::{
+    ApiError, Call, Change, ChangeResponse, ClusterAdmin, Items, NoopObserver, Reply,
+};
 use crate::auth::Identity;
 use crate::forward::{ForwardError, ForwardSender};
 use crate::gateway::Gateway;
@@ -219,7 +221,7 @@ pub(crate) fn gateway_of(forward: Arc<dyn ForwardSender>, roles: Arc<Roles>) -> 
         forward,
         admin: Arc::new(SystemRange::default()),
         roles,
-        observer: Arc::new(Silent),
+        observer: Arc::new(NoopObserver),
         audit: None,
         limits: Limits::default(),
         users: Settings::default(),

@@ -60,7 +60,7 @@ fn entry(key: Bytes) -> kv::Entry {
 
 /// The other node.
 #[derive(Debug, Default)]
-struct Halving(Mutex<State>);
+struct SplittingNode(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -79,7 +79,7 @@ struct State {
 
 impl State {
     /// Returns the header and the span of a range that may serve a request.
-    fn admit(&self, range: u64, planned: u64) -> Result<(Header, Span), ApiError> {
+    fn header_and_span(&self, range: u64, planned: u64) -> Result<(Header, Span), ApiError> {
         let (range, halves) = (RangeId(range), Span::split_ring(2));
         let (epoch, span) = match (range, self.has_split) {
             (PARENT, false) => (1, Span::ALL),
@@ -93,7 +93,7 @@ impl State {
     }
 
     fn read(&self, range: u64, read: peer::ForwardRead) -> Result<ForwardResponse, ApiError> {
-        let (header, span) = self.admit(range, read.epoch)?;
+        let (header, span) = self.header_and_span(range, read.epoch)?;
         let owns = |key: &Bytes| span.contains(position(key));
         let from = |start: Bytes| all_keys().into_iter().filter(move |k| *k >= start && owns(k));
         let mut answer = ForwardResponse::default();
@@ -121,7 +121,7 @@ impl State {
     fn write(&mut self, range: u64, command: kv::Command) -> Result<ForwardResponse, ApiError> {
         // The highest bit of the epoch marks a command that must not be executed.
         let (planned, is_recall) = (command.epoch & (u64::MAX >> 1), command.epoch >> 63 == 1);
-        let (header, span) = self.admit(range, planned)?;
+        let (header, span) = self.header_and_span(range, planned)?;
         let owns = |key: &Bytes| span.contains(position(key));
         let applied = |count| Ok(kv::Outcome::Applied(kv::Mutation { count, ..<_>::default() }));
         let mut run = |item: kv::Item| -> ItemResult {
@@ -167,7 +167,7 @@ impl State {
         &mut self,
         request: &peer::ForwardWatchRequest,
     ) -> Result<Vec<peer::ForwardWatchResponse>, ApiError> {
-        let (header, span) = self.admit(request.range_id, request.epoch)?;
+        let (header, span) = self.header_and_span(request.range_id, request.epoch)?;
         let at = |revision: usize, keys: Option<Bytes>| {
             let header = Header { revision: Revision(revision as u64), ..header };
             let previous = || kv::Previous::Loaded(None);
@@ -194,7 +194,7 @@ impl State {
     }
 }
 
-impl ForwardSender for Halving {
+impl ForwardSender for SplittingNode {
     fn forward(
         &self,
         _: NodeId,
@@ -227,14 +227,14 @@ impl ForwardSender for Halving {
 
 /// The stages of a split in the published map.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
-enum Shown {
+enum SplitStage {
     Whole,
     Planned,
     Published,
 }
 
 /// Publishes the map of `gateway` again at a later stage.
-fn show(gateway: &Gateway, shown: Shown) {
+fn publish_stage(gateway: &Gateway, stage: SplitStage) {
     let mut map = ClusterMap::clone(&gateway.known_map());
     map.revision.0 += 1;
     map.keyspaces.values_mut().for_each(|keyspace| keyspace.splits = Splits::Auto);
@@ -243,24 +243,24 @@ fn show(gateway: &Gateway, shown: Shown) {
         let (span, epoch) = (Span::split_ring(2)[half], RangeEpoch(2));
         RangeDescriptor { id, span, epoch, ..whole.clone() }
     };
-    if shown >= Shown::Planned {
+    if stage >= SplitStage::Planned {
         map.put_range(RangeDescriptor { child: Some(Box::new(half(CHILD, 1))), ..whole.clone() });
     }
-    if shown == Shown::Published {
+    if stage == SplitStage::Published {
         map.put_range(half(PARENT, 0));
         map.put_range(half(CHILD, 1));
     }
     gateway.shared.parts.map.publish(map);
 }
 
-fn beside(node: &Arc<Halving>, shown: Shown) -> Gateway {
+fn beside(node: &Arc<SplittingNode>, stage: SplitStage) -> Gateway {
     let gateway = gateway_beside(node.clone(), 1);
-    show(&gateway, shown);
+    publish_stage(&gateway, stage);
     gateway
 }
 
-fn split_node() -> Arc<Halving> {
-    Arc::new(Halving(Mutex::new(State { has_split: true, ..State::default() })))
+fn split_node() -> Arc<SplittingNode> {
+    Arc::new(SplittingNode(Mutex::new(State { has_split: true, ..State::default() })))
 }
 
 fn put(key: Bytes) -> Put {
@@ -292,7 +292,7 @@ async fn watched(gateway: &Gateway, resume_token: Bytes, count: usize) -> (Vec<B
 #[tokio::test(start_paused = true)]
 async fn requests_for_many_keys_reach_each_key_once_while_the_split_is_not_published() {
     let node = split_node();
-    let fresh = || beside(&node, Shown::Planned);
+    let fresh = || beside(&node, SplitStage::Planned);
     let item = |key| BatchWriteItem { operation: put(key).into(), seq: 0 };
     let items = all_keys().into_iter().map(item).collect();
     let (gateway, batch) = (fresh(), BatchWrite { keyspace: String::new(), items, session: None });
@@ -318,10 +318,10 @@ async fn requests_for_many_keys_reach_each_key_once_while_the_split_is_not_publi
 
 #[tokio::test(start_paused = true)]
 async fn request_waits_for_a_map_that_has_the_split() {
-    let gateway = beside(&split_node(), Shown::Whole);
+    let gateway = beside(&split_node(), SplitStage::Whole);
     let publication = async {
         sleep(Duration::from_millis(300)).await;
-        show(&gateway, Shown::Published);
+        publish_stage(&gateway, SplitStage::Published);
     };
     assert_eq!(tokio::join!(scanned(&gateway, Scan::default()), publication).0, all_keys());
 }
@@ -329,18 +329,18 @@ async fn request_waits_for_a_map_that_has_the_split() {
 #[tokio::test(start_paused = true)]
 async fn scan_continues_in_both_halves_from_a_cursor_and_from_any_token() {
     for range in [RangeId(0), PARENT] {
-        let node = Arc::<Halving>::default();
+        let node = Arc::<SplittingNode>::default();
         let scan = |resume_token| Scan { range, page_keys: 5, resume_token, ..Scan::default() };
-        let mut pages = beside(&node, Shown::Planned).scan(&call(), scan(Bytes::new()));
+        let mut pages = beside(&node, SplitStage::Planned).scan(&call(), scan(Bytes::new()));
         let mut keys = Vec::new();
         while let Some(page) = pages.next().await {
             let page = page.unwrap();
             node.0.lock().has_split = true;
             keys.extend(page.entries.into_iter().map(|entry| entry.key));
-            for shown in [Shown::Planned, Shown::Published] {
+            for stage in [SplitStage::Planned, SplitStage::Published] {
                 if !page.resume_token.is_empty() {
                     let rest =
-                        scanned(&beside(&node, shown), scan(page.resume_token.clone())).await;
+                        scanned(&beside(&node, stage), scan(page.resume_token.clone())).await;
                     assert_eq!(rest, all_keys()[keys.len()..]);
                 }
             }
@@ -354,7 +354,7 @@ async fn scans_of_both_halves_by_id_do_not_overlap_at_a_node_with_an_old_map() {
     let (node, mut keys) = (split_node(), Vec::new());
     for range in [PARENT, CHILD] {
         keys.extend(
-            scanned(&beside(&node, Shown::Planned), Scan { range, ..<_>::default() }).await,
+            scanned(&beside(&node, SplitStage::Planned), Scan { range, ..<_>::default() }).await,
         );
     }
     keys.sort();
@@ -364,10 +364,11 @@ async fn scans_of_both_halves_by_id_do_not_overlap_at_a_node_with_an_old_map() {
 #[tokio::test(start_paused = true)]
 async fn watch_delivers_each_event_once_across_a_split_and_a_node_with_an_old_map() {
     for count in [KEYS / 4, 3 * KEYS / 4, KEYS] {
-        let node = Arc::<Halving>::default();
-        let (mut keys, token) = watched(&beside(&node, Shown::Planned), Bytes::new(), count).await;
+        let node = Arc::<SplittingNode>::default();
+        let (mut keys, token) =
+            watched(&beside(&node, SplitStage::Planned), Bytes::new(), count).await;
         assert_eq!(keys.len(), count);
-        keys.extend(watched(&beside(&node, Shown::Planned), token, usize::MAX).await.0);
+        keys.extend(watched(&beside(&node, SplitStage::Planned), token, usize::MAX).await.0);
         keys.sort();
         assert_eq!(keys, all_keys(), "resumed after {count} events");
     }
@@ -375,8 +376,8 @@ async fn watch_delivers_each_event_once_across_a_split_and_a_node_with_an_old_ma
 
 #[tokio::test(start_paused = true)]
 async fn equal_watches_each_deliver_each_event_once_across_a_split() {
-    let node = Arc::<Halving>::default();
-    let gateway = super::upgraded(&beside(&node, Shown::Planned));
+    let node = Arc::<SplittingNode>::default();
+    let gateway = super::upgraded(&beside(&node, SplitStage::Planned));
     let mut first = gateway.watch(&call(), Watch { prefix: true, ..Watch::default() });
     first.next().await;
     // The split is to happen under the source that the others share.
@@ -391,12 +392,16 @@ async fn equal_watches_each_deliver_each_event_once_across_a_split() {
 
 #[tokio::test(start_paused = true)]
 async fn follower_read_with_a_point_of_an_unknown_range_is_linearizable() {
-    let gateway = beside(&split_node(), Shown::Planned);
+    let gateway = beside(&split_node(), SplitStage::Planned);
     let point = Point { revision: Revision(70), clock_ms: 0 };
     let spec = |ranges: &[RangeId]| {
         let min_points = ranges.iter().map(|range| (*range, point)).collect();
         let read = ReadOptions { level: ReadLevel::Follower, min_points, ..<_>::default() };
-        gateway.shared.topology.spec(Locator::Position { keyspace: "", position: 0 }, &read, None)
+        gateway.shared.topology.read_spec(
+            Locator::Position { keyspace: "", position: 0 },
+            &read,
+            None,
+        )
     };
     assert_eq!(spec(&[PARENT, CHILD]).level, ReadLevel::Linearizable);
     let own = spec(&[PARENT]);
@@ -410,11 +415,11 @@ async fn session_that_a_new_child_lacks_expires_only_after_its_publication() {
     let node = split_node();
     node.0.lock().lacks_sessions = true;
     node.0.lock().parent_refusal = Some(ApiError::SessionExpired);
-    let gateway = beside(&node, Shown::Planned);
+    let gateway = beside(&node, SplitStage::Planned);
     let write = async || gateway.write(&call(), upper_put()).await.unwrap_err();
     assert_eq!(write().await.info().range_epoch, 2);
     sleep(Duration::from_secs(10)).await;
-    show(&gateway, Shown::Published);
+    publish_stage(&gateway, SplitStage::Published);
     sleep(Duration::from_millis(1_900)).await;
     assert_eq!(write().await.info().code(), v1::ErrorCode::NotHere);
     sleep(Duration::from_millis(200)).await;
@@ -426,7 +431,7 @@ async fn recent_child_inherits_a_session_but_waits_only_briefly_for_its_parent()
     let node = split_node();
     node.0.lock().lacks_sessions = true;
     node.0.lock().parent_refusal = Some(ApiError::NotHere("no leader".into()));
-    let gateway = beside(&node, Shown::Published);
+    let gateway = beside(&node, SplitStage::Published);
     sleep(Duration::from_secs(10)).await;
     let call = Call { deadline: Deadline::after(Duration::from_secs(30)), ..call() };
     assert_eq!(gateway.write(&call, upper_put()).await.unwrap_err(), ApiError::SessionExpired);
@@ -441,7 +446,7 @@ async fn parent_without_a_leader_delays_neither_a_hurried_nor_an_overtaken_write
     let node = split_node();
     node.0.lock().lacks_sessions = true;
     node.0.lock().parent_refusal = Some(ApiError::NotHere("no leader".into()));
-    let gateway = beside(&node, Shown::Published);
+    let gateway = beside(&node, SplitStage::Published);
     sleep(Duration::from_secs(10)).await;
     let hurried = Call { deadline: Deadline::after(Duration::from_millis(50)), ..call() };
     assert_eq!(gateway.write(&hurried, upper_put()).await.unwrap_err(), ApiError::SessionExpired);
@@ -454,7 +459,7 @@ async fn parent_without_a_leader_delays_neither_a_hurried_nor_an_overtaken_write
 async fn session_is_taken_over_only_after_the_child_has_served_for_a_moment() {
     let node = split_node();
     node.0.lock().lacks_sessions = true;
-    let gateway = beside(&node, Shown::Published);
+    let gateway = beside(&node, SplitStage::Published);
     let open = async |ms| {
         let call = Call { deadline: Deadline::after(Duration::from_millis(ms)), ..call() };
         let (keyspace, client) = (String::new(), SESSION.client);
@@ -473,7 +478,7 @@ async fn overtaken_item_of_a_batch_is_retryable_for_two_minutes_after_a_split() 
     node.0.lock().is_overtaken = true;
     let gateway = gateway_beside(node, 1);
     sleep(Duration::from_secs(200)).await;
-    show(&gateway, Shown::Published);
+    publish_stage(&gateway, SplitStage::Published);
     for is_retryable in [true, true, true, false] {
         sleep(Duration::from_secs(31)).await;
         let items = vec![BatchWriteItem { operation: upper_put().operation, seq: 1 }];
@@ -510,7 +515,7 @@ async fn interval_of_all_ranges_is_refused_below_cluster_version_6() {
 
 #[tokio::test(start_paused = true)]
 async fn keyspace_that_may_split_accepts_what_eight_ranges_accept() {
-    let (gateway, call) = (beside(&Arc::default(), Shown::Whole), call());
+    let (gateway, call) = (beside(&Arc::default(), SplitStage::Whole), call());
     let together: BTreeSet<_> = keys_in(3).collect();
     assert!(together.len() > 1 && gateway.write(&call, transaction(together)).await.is_ok());
     let apart = gateway.write(&call, transaction(keys_in(2).chain(keys_in(3)))).await;
@@ -533,7 +538,7 @@ async fn parted_transaction_is_refused_unless_an_earlier_attempt_ran() {
         let node = split_node();
         node.0.lock().has_run = has_run;
         // This map does not know that the keyspace may split, so the first attempt is sent.
-        let gateway = beside(&node, Shown::Planned);
+        let gateway = beside(&node, SplitStage::Planned);
         let mut map = ClusterMap::clone(&gateway.known_map());
         map.keyspaces.values_mut().for_each(|keyspace| keyspace.splits = Splits::Never);
         gateway.shared.parts.map.publish(map);
@@ -554,10 +559,10 @@ async fn retry_that_a_new_setting_or_split_rules_out_is_refused_unless_it_ran() 
         TxnStep::from(TxnOperation::Range(RangeRead { start, limit: 1, ..RangeRead::default() }))
     };
     let intervals = Txn { success: vec![read(0), read(7)], ..Txn::default() };
-    for (has_split, shown) in [(false, Shown::Whole), (true, Shown::Published)] {
+    for (has_split, stage) in [(false, SplitStage::Whole), (true, SplitStage::Published)] {
         for has_run in [false, true] {
             let state = State { has_split, has_run, ..State::default() };
-            let gateway = beside(&Arc::new(Halving(Mutex::new(state))), shown);
+            let gateway = beside(&Arc::new(SplittingNode(Mutex::new(state))), stage);
             let keys = transaction(keys_in(0).chain(keys_in(7)));
             let reads = Write { operation: intervals.clone().into(), ..transaction(keys_in(0)) };
             let grant = LeaseGrant {
@@ -585,7 +590,7 @@ async fn retry_that_a_new_setting_or_split_rules_out_is_refused_unless_it_ran() 
 async fn retry_of_a_parted_transaction_reports_a_lost_session() {
     let node = split_node();
     node.0.lock().lacks_sessions = true;
-    let gateway = beside(&node, Shown::Published);
+    let gateway = beside(&node, SplitStage::Published);
     let write = async || {
         gateway.write(&call(), transaction(keys_in(7).chain(keys_in(0)))).await.unwrap_err()
     };
@@ -615,7 +620,7 @@ async fn read_of_a_tag_in_another_eighth_is_accepted_after_a_split() {
         let node = split_node();
         node.0.lock().has_run = true;
         let write = with_read_of_tag(key_in_sixteenth(2 * eighth), &key_in_sixteenth(15));
-        let written = beside(&node, Shown::Published).write(&call(), write).await.unwrap();
+        let written = beside(&node, SplitStage::Published).write(&call(), write).await.unwrap();
         assert_eq!(written.header.range, range);
     }
 }
@@ -625,7 +630,7 @@ async fn read_of_a_tag_in_the_same_eighth_is_sent_again_after_a_split() {
     let node = split_node();
     node.0.lock().has_run = true;
     let write = with_read_of_tag(key_in_sixteenth(15), &key_in_sixteenth(14));
-    let written = beside(&node, Shown::Planned).write(&call(), write).await.unwrap();
+    let written = beside(&node, SplitStage::Planned).write(&call(), write).await.unwrap();
     assert_eq!(written.header.range, CHILD);
 }
 

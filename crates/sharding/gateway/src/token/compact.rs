@@ -1,11 +1,12 @@
 //! The compact encoding of spans in a resume token of version 2, which takes a few bytes for each.
 //!
-//! A resume token lets a client continue a scan or watch. It holds a `Point` for each *span*, the
-//! arc of the hash ring that a range (shard) owns. A point is the revision that the client has
-//! reached there, and the time of the range's replicated clock. Every span results from halving the
-//! ring, so its *depth*, the number of halvings, gives its width. Spans are in ring order, and most
-//! begin where the previous one ends. Numbers are varints: 7 bits per byte, the lowest first. A
-//! difference is relative to the previous span, or to 0, modulo 2^64 and in zigzag encoding.
+//! A resume token lets a client continue a scan or watch. It holds a `HistoryPoint` for each
+//! *span*, the arc of the hash ring that a range (shard) owns. A point is the revision that the
+//! client has reached there, and the time of the range's replicated clock. Every span results from
+//! halving the ring, so its *depth*, the number of halvings, gives its width. Spans are in ring
+//! order, and most begin where the previous one ends. Numbers are varints: 7 bits per byte, the
+//! lowest first. A difference is relative to the previous span, or to 0, modulo 2^64 and in zigzag
+//! encoding.
 //!
 //! ```text
 //! size  field of each span

@@ -1,16 +1,16 @@
 //! Finds the ranges that can hold the keys with a prefix.
 //!
 //! A key's range follows from its *position*, the hash of the key or of its hash tag (`{tag}`). So
-//! a prefix with a whole tag needs one range, and any other prefix needs all of them. A [`Part`] is
-//! a range (shard) with its span of the hash ring. Its `Subject` says whether the request needs the
-//! whole span or one position, and so which halves it continues in after a split.
+//! a prefix with a whole tag needs one range, and any other prefix needs all of them. A
+//! [`RangeSpan`] is a range (shard) with its span of the hash ring. It also records whether the
+//! request needs the whole span or one position, and so which halves it continues in after a split.
 //!
 //! `Topology` is this node's view of the cluster, and `routes()` returns its newest map of the
 //! ranges.
 
 use holdfast_model::{ClusterMap, hashed_part, position};
 
-use super::{Part, Subject, Topology, keyspace_of, no_range};
+use super::{RangeSpan, RequestedPositions, Topology, keyspace_of, no_range};
 use crate::types::ApiError;
 
 /// The position that all keys starting with `prefix` share; `None` unless the prefix contains a
@@ -26,7 +26,7 @@ impl Topology {
         &self,
         keyspace: &str,
         prefix: &[u8],
-    ) -> Result<Vec<Part>, ApiError> {
+    ) -> Result<Vec<RangeSpan>, ApiError> {
         self.ranges_at(keyspace, position_of_prefix(prefix))
     }
 
@@ -35,7 +35,7 @@ impl Topology {
         &self,
         keyspace: &str,
         position: Option<u64>,
-    ) -> Result<Vec<Part>, ApiError> {
+    ) -> Result<Vec<RangeSpan>, ApiError> {
         ranges_in(&self.routes(), keyspace, position)
     }
 }
@@ -45,14 +45,14 @@ pub(crate) fn ranges_in(
     map: &ClusterMap,
     keyspace: &str,
     position: Option<u64>,
-) -> Result<Vec<Part>, ApiError> {
+) -> Result<Vec<RangeSpan>, ApiError> {
     let Some(position) = position else { return all_ranges(map, keyspace) };
     let range = map.lookup(keyspace, position).map_err(|error| no_range(map, error))?;
-    Ok(vec![Part::of(range, Subject::Position(position))])
+    Ok(vec![RangeSpan::of(range, RequestedPositions::Position(position))])
 }
 
 /// Every range of a keyspace, which must cover the ring in this copy of the map.
-fn all_ranges(map: &ClusterMap, keyspace: &str) -> Result<Vec<Part>, ApiError> {
+fn all_ranges(map: &ClusterMap, keyspace: &str) -> Result<Vec<RangeSpan>, ApiError> {
     let name = &keyspace_of(map, keyspace)?.name;
     let ranges = map.ranges_of(keyspace).map_err(|error| no_range(map, error))?;
     let mut next = Some(0);
@@ -66,7 +66,7 @@ fn all_ranges(map: &ClusterMap, keyspace: &str) -> Result<Vec<Part>, ApiError> {
         let text = format!("this node does not know all ranges of keyspace {name:?} yet");
         return Err(ApiError::NotHere(text));
     }
-    Ok(ranges.iter().map(|range| Part::of(range, Subject::Span)).collect())
+    Ok(ranges.iter().map(|range| RangeSpan::of(range, RequestedPositions::Span)).collect())
 }
 
 #[cfg(test)]

@@ -3,10 +3,9 @@
 //! A keyspace is native or an *etcd keyspace*, which has one range and follows etcd's semantics. A
 //! *suspended* keyspace rejects all clients, during a restore or after another one took its name.
 //!
-//! A *range* is one shard. A `Locator` is the address by which a request finds its range. A `Part`
-//! is a range with the span of key hashes that the request was planned for. A *resume token* lets a
-//! client continue a scan or watch. The *cluster version* is raised at the end of an upgrade, and
-//! enables features. `routes` is the map plus the splits that it does not show yet.
+//! A *range* is one shard. A `Locator` is the address by which a request finds its range. A *resume
+//! token* lets a client continue a scan or watch. The *cluster version* is raised at the end of an
+//! upgrade, and enables features. `routes` is the map plus the splits that it does not show yet.
 
 use bytes::Bytes;
 use holdfast_kv as kv;
@@ -14,7 +13,7 @@ use holdfast_kv::command::{Txn, TxnOperation};
 use holdfast_model::limits::RANGES_PER_KEYSPACE_MAX;
 use holdfast_model::{DEFAULT_KEYSPACE, ETCD_KEYSPACE, KeyspaceId, KeyspaceKind, RangeId};
 
-use super::{Locator, Part, Subject, Topology, keyspace_of, no_range};
+use super::{Locator, RangeSpan, RequestedPositions, Topology, keyspace_of, no_range};
 use crate::token::{Kind, Token, bound_to};
 use crate::types::ApiError;
 
@@ -37,7 +36,7 @@ impl Topology {
     }
 
     /// Refuses a keyspace that does not exist before a request is split by range.
-    pub(crate) fn known_keyspace(&self, keyspace: &str) -> Result<(), ApiError> {
+    pub(crate) fn require_keyspace(&self, keyspace: &str) -> Result<(), ApiError> {
         keyspace_of(&self.map.peek(), keyspace).map(|_| ())
     }
 
@@ -52,7 +51,10 @@ impl Topology {
                      may split; use a keyspace with `--ranges 1 --splits never`"
                 )))
             }
-            [range] => Ok(Locator::Part { keyspace, part: Part::of(range, Subject::Span) }),
+            [range] => Ok(Locator::RangeSpan {
+                keyspace,
+                range_span: RangeSpan::of(range, RequestedPositions::Span),
+            }),
             several => {
                 let has = several.len();
                 let text = format!(
@@ -94,7 +96,7 @@ impl Topology {
 
     /// Whether the map shows the keyspace of a range as suspended. That includes a keyspace that
     /// was replaced, and one that is taking the name of another.
-    pub(crate) fn is_of_suspended(&self, range: RangeId) -> bool {
+    pub(crate) fn is_in_suspended_keyspace(&self, range: RangeId) -> bool {
         self.map.peek().keyspace_of_range(range).is_some_and(|keyspace| keyspace.suspended)
     }
 
@@ -114,7 +116,7 @@ impl Topology {
     /// Decodes the resume token of a scan or watch in `keyspace`. A *fingerprint* is a hash that
     /// ties a token to its request, and `of` computes it for a keyspace ID. Also returns the
     /// fingerprint for the tokens of the response.
-    pub(crate) fn resumed(
+    pub(crate) fn decode_resume_token(
         &self,
         keyspace: &str,
         (kind, token): (Kind, &Bytes),
@@ -126,12 +128,12 @@ impl Topology {
             let cluster = self.map.peek().cluster;
             Token::decode(token, kind, cluster, ids.map(&of))
         });
-        Ok((self.issued(of(id)), token.transpose()?))
+        Ok((self.bind_to_cluster(of(id)), token.transpose()?))
     }
 
     /// Returns the fingerprint to put into new tokens for a request. If the cluster version allows,
     /// the cluster ID is mixed in, so that other clusters reject these tokens.
-    pub(crate) fn issued(&self, fingerprint: u64) -> u64 {
+    pub(crate) fn bind_to_cluster(&self, fingerprint: u64) -> u64 {
         if self.local.version() >= BOUND_TOKENS_VERSION {
             bound_to(self.map.peek().cluster, fingerprint)
         } else {
@@ -146,7 +148,7 @@ impl Topology {
     /// Checks that the cluster version and the kind of keyspace allow an operation. An etcd
     /// keyspace refuses per-key TTLs, which would leave gaps in its revisions: overwriting an
     /// expired key takes an extra revision for its removal.
-    pub(crate) fn fits_kind(
+    pub(crate) fn check_operation_supported(
         &self,
         keyspace: &str,
         operation: &kv::Operation,
@@ -154,7 +156,7 @@ impl Topology {
         if let Some(what) = newer_feature(operation) {
             self.require_version(GUARDS_VERSION, what)?;
         }
-        if ends_by_itself(operation) {
+        if writes_ttl(operation) {
             return self.refuse_in_etcd(keyspace, "per-key TTLs; use a lease instead");
         }
         Ok(())
@@ -198,7 +200,7 @@ pub(super) fn check_etcd(keyspace: &str, kind: KeyspaceKind) -> Result<(), ApiEr
 }
 
 /// Whether an operation writes a key with a TTL.
-fn ends_by_itself(operation: &kv::Operation) -> bool {
+fn writes_ttl(operation: &kv::Operation) -> bool {
     match operation {
         kv::Operation::Put(put) => put.ttl_ms != 0,
         kv::Operation::Increment(increment) => increment.ttl_ms != 0,
@@ -231,10 +233,10 @@ mod tests {
     fn a_ttl_is_found_wherever_a_transaction_hides_it() {
         let put = |ttl_ms| Put { key: "k".into(), ttl_ms, ..Put::default() };
         for (ttl_ms, found) in [(0, false), (1_000, true)] {
-            assert_eq!(ends_by_itself(&put(ttl_ms).into()), found);
+            assert_eq!(writes_ttl(&put(ttl_ms).into()), found);
             let nested = txn(TxnOperation::Txn(txn(TxnOperation::Put(put(ttl_ms)))));
-            assert_eq!(ends_by_itself(&nested.into()), found);
+            assert_eq!(writes_ttl(&nested.into()), found);
         }
-        assert!(!ends_by_itself(&Delete { key: "k".into(), ..Delete::default() }.into()));
+        assert!(!writes_ttl(&Delete { key: "k".into(), ..Delete::default() }.into()));
     }
 }

@@ -6,17 +6,16 @@
 //! They are all in memory, and only a hint: a range itself checks that it owns a key.
 //!
 //! That check is not enough for a request that covers many keys. For example, a scan is divided
-//! into one `Part` (a range with its span) per range, and one part is range 7 with the positions 0
-//! to 99. If range 7 splits before the scan arrives, it would silently leave out 50 to 99. Such a
-//! request is therefore *planned*: it carries the epoch that was looked up, and the range rejects
-//! it at any other.
+//! into one `RangeSpan` per range, and one of them is range 7 with the positions 0 to 99. If range
+//! 7 splits before the scan arrives, it would silently leave out 50 to 99. Such a request therefore
+//! carries the epoch that was looked up, and the range rejects it at any other.
 //!
 //! A *keyspace* is a named set of keys with its own ring. An *etcd keyspace* serves etcd's API, and
 //! has one range that never splits. Neither does range 0, which stores the cluster's metadata.
 
 mod intervals;
 mod keyspaces;
-mod parts;
+mod range_spans;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,7 +36,7 @@ use crate::query::ReadSpec;
 use crate::types::{ApiError, Header, Point, ReadLevel, ReadOptions};
 
 pub(crate) use intervals::{position_of_prefix, ranges_in};
-pub(crate) use parts::{Part, Subject};
+pub(crate) use range_spans::{RangeSpan, RequestedPositions};
 
 /// The first cluster version that has backups.
 pub(crate) const BACKUPS_VERSION: u32 = 5;
@@ -64,7 +63,7 @@ pub(crate) enum Locator<'a> {
         range: RangeId,
     },
     /// Positions that one range must hold together.
-    Together {
+    PositionInterval {
         /// Keyspace; empty = `default`.
         keyspace: &'a str,
         /// The lowest position.
@@ -73,20 +72,21 @@ pub(crate) enum Locator<'a> {
         high: u64,
         /// Whether the range must reject the operation if it has split since the lookup. Intervals
         /// need that, since a range can only check that it owns single keys.
-        is_planned: bool,
+        checks_epoch: bool,
     },
     /// A range with the span that a request was planned for.
-    Part {
+    RangeSpan {
         /// Keyspace it must belong to; empty = `default`.
         keyspace: &'a str,
-        part: Part,
+        range_span: RangeSpan,
     },
-    /// Like `Part`, but the keyspace is identified by ID. For one range's steps of a transaction.
-    Share(Part),
+    /// Like `RangeSpan`, but the keyspace is identified by ID. For one range's steps of a
+    /// transaction.
+    RangeSpanByKeyspaceId(RangeSpan),
     /// The only range of the etcd keyspace that has this name.
     Etcd(&'a str),
     /// Like `Position`, but by keyspace ID, so that it still applies after the keyspace is renamed.
-    Span { keyspace: KeyspaceId, position: u64 },
+    PositionByKeyspaceId { keyspace: KeyspaceId, position: u64 },
     /// A range of any keyspace, even of one that is still being created.
     Id(RangeId),
 }
@@ -98,13 +98,13 @@ pub(crate) struct Target {
     pub leader: Option<NodeId>,
     pub epoch: RangeEpoch,
     /// The only epoch at which a replica may serve the operation; 0 = any.
-    pub planned: RangeEpoch,
+    pub expected_epoch: RangeEpoch,
 }
 
 impl Target {
     /// Returns a target that names neither a leader nor an epoch.
     pub(crate) fn anywhere(range: RangeId) -> Self {
-        Self { range, leader: None, epoch: RangeEpoch(0), planned: RangeEpoch(0) }
+        Self { range, leader: None, epoch: RangeEpoch(0), expected_epoch: RangeEpoch(0) }
     }
 }
 
@@ -121,15 +121,15 @@ impl Topology {
     /// request.
     pub(crate) fn resolve(&self, locator: Locator<'_>) -> Result<Target, ApiError> {
         let map = self.routes();
-        let (range, is_planned) = locate(&map, locator)?;
+        let (range, checks_epoch) = locate(&map, locator)?;
         let can_split = || {
             let kind = map.keyspace_with_id(range.keyspace).map(|keyspace| keyspace.kind);
             range.id != RangeId(0) && kind != Some(KeyspaceKind::Etcd)
         };
         // The keyspace's split setting is ignored, since this copy of the map may lack its last
         // change.
-        let planned = if is_planned && can_split() { range.epoch } else { RangeEpoch(0) };
-        Ok(Target { range: range.id, leader: range.leader, epoch: range.epoch, planned })
+        let expected_epoch = if checks_epoch && can_split() { range.epoch } else { RangeEpoch(0) };
+        Ok(Target { range: range.id, leader: range.leader, epoch: range.epoch, expected_epoch })
     }
 
     /// Groups by range those `positions` whose indexes are listed in `open`. Each position without
@@ -154,13 +154,13 @@ impl Topology {
     }
 
     /// Returns the requirements of a read at `locator`.
-    pub(crate) fn spec(
+    pub(crate) fn read_spec(
         &self,
         locator: Locator<'_>,
         read: &ReadOptions,
         at: Option<Point>,
     ) -> ReadSpec {
-        self.spec_at_level(locator, read, self.level_of(locator, read), at)
+        self.read_spec_at_level(locator, read, self.level_of(locator, read), at)
     }
 
     /// Returns the level of a read in the keyspace of `locator`. Cost: a lookup for each read
@@ -172,14 +172,15 @@ impl Topology {
         // Before the map, which must not be the older of the two.
         let highest = self.map.highest_range();
         let map = self.routes();
-        match has_unknown_point(&map, highest, read) || may_be_of_successor(&map, locator, read) {
+        match has_unknown_point(&map, highest, read) || may_be_for_replacement(&map, locator, read)
+        {
             true => ReadLevel::Linearizable,
             false => ReadLevel::Follower,
         }
     }
 
     /// Returns the requirements of a read at `locator`, given the result of [`Self::level_of`].
-    pub(crate) fn spec_at_level(
+    pub(crate) fn read_spec_at_level(
         &self,
         locator: Locator<'_>,
         read: &ReadOptions,
@@ -203,26 +204,26 @@ impl Topology {
             epoch,
             size_budget,
             is_admitted,
-            is_one_of_many: false,
+            is_multi_range: false,
         }
     }
 
     /// Returns this node's replica of `range` if it votes. Any other counts as not hosted, since it
     /// may lack most of the data.
-    pub(crate) fn voter(&self, range: RangeId) -> Option<Replica> {
-        self.local.replica(range).filter(|replica| self.votes(range, replica))
+    pub(crate) fn local_voter(&self, range: RangeId) -> Option<Replica> {
+        self.local.replica(range).filter(|replica| self.is_voting(range, replica))
     }
 
     /// Does the same, but fails if there is no such replica.
-    pub(crate) fn hosted(&self, range: RangeId) -> Result<Replica, ApiError> {
-        self.voter(range).ok_or_else(|| not_hosted(range))
+    pub(crate) fn require_local_voter(&self, range: RangeId) -> Result<Replica, ApiError> {
+        self.local_voter(range).ok_or_else(|| not_hosted(range))
     }
 
     /// Whether `replica`, which this node hosts, votes in `range`.
-    pub(crate) fn votes(&self, range: RangeId, replica: &Replica) -> bool {
+    pub(crate) fn is_voting(&self, range: RangeId, replica: &Replica) -> bool {
         match replica.replication_state() {
             ReplicationState::Current | ReplicationState::Stalled => true,
-            ReplicationState::CutOff => !self.was_left_out(range, replica),
+            ReplicationState::CutOff => !self.was_removed(range, replica),
             // Seeded bug, enabled only by tests: a replica that was removed from its range still
             // serves.
             ReplicationState::Outside => defect!(REMOVED_REPLICA_READ),
@@ -231,7 +232,7 @@ impl Topology {
 
     /// Whether the map has newer members of the range than `replica` knows, without it. A removed
     /// replica learns it only so: its leader stops sending once the members change.
-    fn was_left_out(&self, range: RangeId, replica: &Replica) -> bool {
+    fn was_removed(&self, range: RangeId, replica: &Replica) -> bool {
         let map = self.map.peek();
         let Some(known) = map.ranges.get(&range) else { return false };
         let own = replica.membership().position.map(|at| (at.term.0, at.index.0));
@@ -304,23 +305,27 @@ fn locate<'a>(
     Ok(match locator {
         Locator::Position { keyspace, position } => (at(keyspace, position)?, false),
         Locator::Range { keyspace, range } => (range_of(map, keyspace, range)?, false),
-        Locator::Together { keyspace, low, high, is_planned } => {
+        Locator::PositionInterval { keyspace, low, high, checks_epoch } => {
             let range = at(keyspace, low)?;
             if !range.span.contains(high) {
                 return Err(ApiError::Split { epoch: range.epoch });
             }
-            (range, is_planned)
+            (range, checks_epoch)
         }
-        Locator::Part { keyspace, part } => (part.range_in(map, keyspace)?, true),
-        Locator::Share(part) => {
-            let found = map.keyspace_with_id(part.keyspace);
-            (part.range_in(map, &found.ok_or_else(|| no_keyspace(part.keyspace))?.name)?, true)
+        Locator::RangeSpan { keyspace, range_span } => (range_span.range_in(map, keyspace)?, true),
+        Locator::RangeSpanByKeyspaceId(range_span) => {
+            let found = map.keyspace_with_id(range_span.keyspace);
+            (
+                range_span
+                    .range_in(map, &found.ok_or_else(|| no_keyspace(range_span.keyspace))?.name)?,
+                true,
+            )
         }
         Locator::Etcd(keyspace) => {
             keyspaces::check_etcd(keyspace, keyspace_of(map, keyspace)?.kind)?;
             (at(keyspace, 0)?, false)
         }
-        Locator::Span { keyspace, position } => {
+        Locator::PositionByKeyspaceId { keyspace, position } => {
             let found = map.keyspace_with_id(keyspace).ok_or_else(|| no_keyspace(keyspace))?;
             (at(&found.name, position)?, true)
         }
@@ -335,23 +340,25 @@ fn has_unknown_point(map: &ClusterMap, highest: RangeId, read: &ReadOptions) -> 
     let given = read.min_points.iter().map(|(range, _)| *range);
     let unknown: BTreeSet<RangeId> = given.filter(|id| !map.ranges.contains_key(id)).collect();
     let Some(last) = unknown.last().filter(|last| last.0 != 0) else { return false };
-    let mut planned = map.ranges.values().filter_map(|range| range.child.as_deref());
+    let mut children = map.ranges.values().filter_map(|range| range.child.as_deref());
     // Seeded bug, enabled only by tests: such a point is ignored.
-    (*last > highest || planned.any(|child| unknown.contains(&child.id)))
+    (*last > highest || children.any(|child| unknown.contains(&child.id)))
         && !defect!(UNKNOWN_POINT_IGNORED)
 }
 
 /// Whether a read may be meant for a keyspace that has taken the name of the one in `map`, whose
 /// replicas must not respond: it has a point of a suspended keyspace, and none of the keyspace that
 /// has the name there.
-fn may_be_of_successor(map: &ClusterMap, locator: Locator<'_>, read: &ReadOptions) -> bool {
+fn may_be_for_replacement(map: &ClusterMap, locator: Locator<'_>, read: &ReadOptions) -> bool {
     let keyspace = match locator {
         Locator::Position { keyspace, .. }
         | Locator::Range { keyspace, .. }
-        | Locator::Together { keyspace, .. }
-        | Locator::Part { keyspace, .. }
+        | Locator::PositionInterval { keyspace, .. }
+        | Locator::RangeSpan { keyspace, .. }
         | Locator::Etcd(keyspace) => keyspace,
-        Locator::Share(_) | Locator::Span { .. } | Locator::Id(_) => return false,
+        Locator::RangeSpanByKeyspaceId(_)
+        | Locator::PositionByKeyspaceId { .. }
+        | Locator::Id(_) => return false,
     };
     let named = map.keyspace(keyspace).ok().map(|keyspace| keyspace.id);
     let known = || read.min_points.iter().filter_map(|(range, _)| map.ranges.get(range));

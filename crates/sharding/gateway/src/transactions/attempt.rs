@@ -17,8 +17,8 @@
 //! background task, asks for the outcome and finishes or aborts the part. A `Registration` lists
 //! the attempt as running on this node, so that a resolver is not told to abort it.
 //!
-//! A `PlacedShare` is a share with its range. The type `Part` has no steps: it is only a range with
-//! its interval of *positions* (key hashes).
+//! A `RangeShare` is a share with its `RangeSpan`: the range, and its interval of *positions* (key
+//! hashes).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,13 +33,13 @@ use holdfast_runtime::{Deadline, sleep, stall_point};
 use prost::Message;
 use tokio::sync::oneshot::Sender;
 
-use super::coordinator::Request;
+use super::coordinator::TxnRequest;
 use super::running::Registration;
-use super::shares::PlacedShare;
+use super::shares::RangeShare;
 use super::{TxnService, is_unavailable, system_call};
 use crate::query::{Query, ReadSpec};
 use crate::router::CoordinatorResult;
-use crate::topology::{Locator, Part};
+use crate::topology::{Locator, RangeSpan};
 use crate::types::{ApiError, ApiResponse, Header, ReadLevel, TxnEvent};
 
 /// Pause before each check of a part that has not voted yet.
@@ -56,13 +56,13 @@ const FINISH_PAUSE: Duration = Duration::from_millis(50);
 const PREPARING_BYTES_MAX: usize = 32 << 20;
 
 /// An attempt with its shares.
-pub(super) struct Plan {
+pub(super) struct AttemptPlan {
     /// The attempt's random ID, its coordinator's Raft term, and its age, which sets its priority.
     pub attempt: Attempt,
     /// The home's epoch (split counter) when the shares were divided.
     pub epoch: RangeEpoch,
-    pub home: PlacedShare,
-    pub parts: Vec<PlacedShare>,
+    pub home: RangeShare,
+    pub parts: Vec<RangeShare>,
     /// Time limit of each check of a part that has not voted yet.
     pub probe_wait: Duration,
     /// The range at which the previous attempt gave way. It votes before the other parts, which
@@ -72,7 +72,7 @@ pub(super) struct Plan {
 
 /// A transaction that was committed, by this attempt or an earlier one, and has been finished.
 pub(super) struct Decided {
-    pub plan: Arc<Plan>,
+    pub plan: Arc<AttemptPlan>,
     pub header: Header,
     /// The outcome of `Decide`.
     pub home: kv::TxnOutcome,
@@ -83,11 +83,11 @@ pub(super) struct Decided {
 /// The reason why an attempt was not decided.
 pub(super) enum Failure {
     /// It conflicts with a request that has priority, in this part or at the home.
-    GaveWay(Option<RangeId>),
+    Conflict(Option<RangeId>),
     /// A range has split, so the shares have to be divided again.
     Split,
     /// The range of this position is unavailable.
-    NoVote(u64, ApiError),
+    Unavailable(u64, ApiError),
     /// The request ends with this error. If that is an unknown outcome, `Decide` may be applied.
     Final(ApiError),
 }
@@ -95,7 +95,7 @@ pub(super) enum Failure {
 impl From<ApiError> for Failure {
     fn from(error: ApiError) -> Self {
         match error {
-            ApiError::GaveWay => Self::GaveWay(None),
+            ApiError::GaveWay => Self::Conflict(None),
             ApiError::Split { .. } => Self::Split,
             error => Self::Final(error),
         }
@@ -107,8 +107,8 @@ impl TxnService {
     /// does not confirm the decision.
     pub(super) async fn run_attempt(
         self: Arc<Self>,
-        request: Arc<Request>,
-        plan: Arc<Plan>,
+        request: Arc<TxnRequest>,
+        plan: Arc<AttemptPlan>,
         registration: Registration,
         report: Sender<Result<Decided, Failure>>,
     ) {
@@ -116,7 +116,7 @@ impl TxnService {
         let result = match self.collect_votes(&request, &plan, &mut contacted).await {
             Ok(votes) => self.decide(&request, &plan, votes).await,
             Err((failure, refused_by)) => {
-                contacted.retain(|part| Some(part.range) != refused_by);
+                contacted.retain(|range_span| Some(range_span.range) != refused_by);
                 Err(failure)
             }
         };
@@ -129,7 +129,7 @@ impl TxnService {
             }
             result => result,
         };
-        if matches!(result, Err(Failure::GaveWay(_))) {
+        if matches!(result, Err(Failure::Conflict(_))) {
             // `sometimes!` records for tests that this case was reached.
             sometimes!(TXN_GAVE_WAY);
             self.observer.transaction(TxnEvent::Conflict);
@@ -155,7 +155,7 @@ impl TxnService {
         keyspace: KeyspaceId,
         finish: Finish,
     ) -> Option<kv::TxnOutcome> {
-        let locator = Locator::Span { keyspace, position: finish.position };
+        let locator = Locator::PositionByKeyspaceId { keyspace, position: finish.position };
         loop {
             // A simulation may pause the task here. In production, `stall_point` does nothing.
             stall_point("home sends a finish").await;
@@ -171,20 +171,20 @@ impl TxnService {
     /// `contacted`.
     async fn collect_votes(
         &self,
-        request: &Request,
-        plan: &Plan,
-        contacted: &mut Vec<Part>,
+        request: &TxnRequest,
+        plan: &AttemptPlan,
+        contacted: &mut Vec<RangeSpan>,
     ) -> Result<Vec<Vote>, (Failure, Option<RangeId>)> {
         let is_running = self.running.is_running(plan.attempt.id);
         assert!(is_running, "an attempt must be running before its first Prepare");
-        let bytes: usize = plan.parts.iter().map(|part| part.share.encoded_len()).sum();
+        let bytes: usize = plan.parts.iter().map(|placed| placed.share.encoded_len()).sum();
         let at_once = plan.parts.len() / (1 + bytes / PREPARING_BYTES_MAX);
         let mut votes = Vec::new();
         for is_contested in [true, false] {
             let mut prepares = Vec::new();
             for placed in &plan.parts {
-                if is_contested == (Some(placed.part.range) == plan.contested) {
-                    contacted.push(placed.part);
+                if is_contested == (Some(placed.range_span.range) == plan.contested) {
+                    contacted.push(placed.range_span);
                     prepares.push(self.prepare(request, plan, placed));
                 }
             }
@@ -200,17 +200,18 @@ impl TxnService {
     /// Returns the vote of a part. A failure names its range if that certainly stored nothing.
     async fn prepare(
         &self,
-        request: &Request,
-        plan: &Plan,
-        PlacedShare { part, share }: &PlacedShare,
+        request: &TxnRequest,
+        plan: &AttemptPlan,
+        RangeShare { range_span, share }: &RangeShare,
     ) -> Result<Vote, (Failure, Option<RangeId>)> {
+        let locator = Locator::RangeSpanByKeyspaceId(*range_span);
         let error = loop {
             let prepare =
                 Prepare { attempt: plan.attempt, home: request.home, share: share.clone() };
             let voted = tokio::select! {
                 biased;
-                voted = self.execute(&request.call, Locator::Share(*part), prepare.into()) => voted,
-                error = self.outage(Locator::Share(*part), plan.probe_wait) => Err(error),
+                voted = self.execute(&request.call, locator, prepare.into()) => voted,
+                error = self.wait_for_outage(locator, plan.probe_wait) => Err(error),
             };
             match voted {
                 Ok((_, kv::Outcome::Voted(vote))) => return Ok(*vote),
@@ -220,12 +221,12 @@ impl TxnService {
                 Err(error) => break error,
             }
         };
-        let refused_by = (!error.is_unknown()).then_some(part.range);
+        let refused_by = (!error.is_unknown()).then_some(range_span.range);
         match Failure::from(error) {
             Failure::Final(error) if is_unavailable(&error) => {
-                Err((Failure::NoVote(part.span.start, error), refused_by))
+                Err((Failure::Unavailable(range_span.span.start, error), refused_by))
             }
-            Failure::GaveWay(_) => Err((Failure::GaveWay(refused_by), refused_by)),
+            Failure::Conflict(_) => Err((Failure::Conflict(refused_by), refused_by)),
             failure => Err((failure, refused_by)),
         }
     }
@@ -233,7 +234,7 @@ impl TxnService {
     /// Returns once the range of `locator` has no leader with a quorum, with the unknown-outcome
     /// error for a command that was sent to it. A range that is only slow to sync or to apply still
     /// has a leader.
-    async fn outage(&self, locator: Locator<'_>, probe_wait: Duration) -> ApiError {
+    async fn wait_for_outage(&self, locator: Locator<'_>, probe_wait: Duration) -> ApiError {
         let spec = ReadSpec { level: ReadLevel::Lease, is_admitted: true, ..ReadSpec::default() };
         let query = Query::GetMany(Vec::new());
         loop {
@@ -250,8 +251,8 @@ impl TxnService {
     /// Proposes `Decide`, and waits until it is applied or withdrawn or the term is over.
     async fn decide(
         &self,
-        request: &Request,
-        plan: &Arc<Plan>,
+        request: &TxnRequest,
+        plan: &Arc<AttemptPlan>,
         votes: Vec<Vote>,
     ) -> Result<Decided, Failure> {
         sometimes!(TXN_VOTED);
@@ -261,7 +262,7 @@ impl TxnService {
         {
             return Err(crate::query::refused(&refusal).into());
         }
-        let Request { call, session, payload, replica, .. } = request;
+        let TxnRequest { call, session, payload, replica, .. } = request;
         let is_running = self.running.is_running(plan.attempt.id);
         assert!(is_running || defect!(ATTEMPT_ENDS_BY_CLOCK), "only a running attempt may decide");
         assert_eq!(votes.len(), plan.parts.len(), "a decision needs the vote of every part");
@@ -280,7 +281,7 @@ impl TxnService {
     }
 
     /// The seeded defect that sends a decision to the current leader of the home.
-    async fn decide_anywhere(&self, request: &Request, mut decide: Decide) -> CoordinatorResult {
+    async fn decide_anywhere(&self, request: &TxnRequest, mut decide: Decide) -> CoordinatorResult {
         let (call, locator) = (&request.call, request.at(request.home));
         decide.attempt.term = self.probe(locator, call.deadline).await?.header.term.0;
         let operation = kv::Operation::from(decide);
@@ -292,7 +293,7 @@ impl TxnService {
     /// Finishes all parts of a decision, and then reports it.
     async fn commit(
         &self,
-        request: &Request,
+        request: &TxnRequest,
         mut decided: Decided,
         report: Sender<Result<Decided, Failure>>,
     ) {
@@ -303,7 +304,7 @@ impl TxnService {
         let until = request.call.deadline.max(Deadline::after(CLEANUP_WAIT));
         if !defect!(ANSWER_BEFORE_FINISH) {
             let finishes = decided.plan.parts.iter().map(|placed| {
-                let finish = Finish { attempt, position: placed.part.span.start, branch };
+                let finish = Finish { attempt, position: placed.range_span.span.start, branch };
                 until.limit(self.finish(request.keyspace, finish))
             });
             let Ok(parts) = try_join_all(finishes).await else { return };
@@ -314,12 +315,12 @@ impl TxnService {
     }
 
     /// Aborts the parts that may be stored.
-    async fn abort(&self, request: &Request, attempt: u64, parts: &[Part]) {
+    async fn abort(&self, request: &TxnRequest, attempt: u64, contacted: &[RangeSpan]) {
         assert!(!self.running.is_running(attempt), "an attempt that may still decide is aborted");
         let call = system_call(CLEANUP_WAIT);
         let mut aborts = Vec::new();
-        for part in parts {
-            let position = part.span.start;
+        for range_span in contacted {
+            let position = range_span.span.start;
             let abort = Finish { attempt, position, branch: None };
             aborts.push(self.execute(&call, request.at(position), abort.into()));
         }

@@ -28,11 +28,11 @@ use holdfast_runtime::stages::{self, Stage, during};
 use holdfast_runtime::{Backoff, Deadline, sleep};
 use tokio::sync::oneshot;
 
-use super::attempt::{Decided, Failure, Plan};
-use super::shares::{PlacedShare, divide};
-use super::{Extent, TRANSACTIONS_VERSION, TxnService, check_flat, not_committed, sessions};
+use super::attempt::{AttemptPlan, Decided, Failure};
+use super::shares::{RangeShare, divide};
+use super::{RingExtent, TRANSACTIONS_VERSION, TxnService, check_flat, not_committed, sessions};
 use crate::local::compare_epochs;
-use crate::router::{CoordinatorResult, Retries, answer_by};
+use crate::router::{CoordinatorResult, RetryBackoff, answer_by};
 use crate::topology::{Locator, epoch_of, not_hosted};
 use crate::types::{ApiError, Call, SessionTag};
 
@@ -46,7 +46,7 @@ const CONFLICT_PAUSE_STEP: Duration = Duration::from_millis(1);
 const CONFLICT_PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// A transaction at its coordinator.
-pub(super) struct Request {
+pub(super) struct TxnRequest {
     /// The caller. Its deadline leaves time to report that an attempt has changed nothing.
     pub call: Call,
     pub session: Option<SessionTag>,
@@ -67,11 +67,11 @@ pub(super) struct Request {
     pub age_ms: u64,
 }
 
-impl Request {
+impl TxnRequest {
     /// Returns the address by which the router finds the range that owns `position` in the
     /// request's keyspace.
     pub(super) fn at(&self, position: u64) -> Locator<'static> {
-        Locator::Span { keyspace: self.keyspace, position }
+        Locator::PositionByKeyspaceId { keyspace: self.keyspace, position }
     }
 }
 
@@ -94,12 +94,12 @@ impl TxnService {
         // keys in one range.
         if config.apply_version < TRANSACTIONS_APPLY_VERSION {
             // During an upgrade, a transaction that the previous version accepts runs without
-            // two-phase commit, in the one range that has all its keys. `run_in_eighth` is named
-            // for that version's rule that their hashes share an eighth of the hash ring.
-            if self.runs_as_before(&keyspace.name, &txn) {
+            // two-phase commit, in the one range that has all its keys.
+            if self.uses_single_range_path(&keyspace.name, &txn) {
                 // `direct: true` forbids forwarding to other nodes.
                 let call = Call { direct: true, ..call };
-                return Box::pin(self.run_in_eighth(&call, &keyspace.name, &txn, session)).await;
+                return Box::pin(self.run_in_single_range(&call, &keyspace.name, &txn, session))
+                    .await;
             }
             return Err(ApiError::NotReady(format!(
                 "range {} accepts transactions across ranges once all nodes have reached cluster \
@@ -108,13 +108,13 @@ impl TxnService {
             )));
         }
         let reads_all_ranges = keyspace.splits.may_split() || txn.covers_all();
-        let mut home = Extent::of(&txn, || reads_all_ranges)?.home;
+        let mut home = RingExtent::of(&txn, || reads_all_ranges)?.home;
         // Seeded bug, enabled only by tests: the home is whichever range has the session.
         if defect!(HOME_FOLLOWS_SESSION) && !config.span.contains(home) {
             home = sessions::written(&txn).next().unwrap_or(home);
         }
         let due = call.deadline;
-        let request = Arc::new(Request {
+        let request = Arc::new(TxnRequest {
             // `direct: false` allows forwarding to other nodes.
             call: Call { deadline: answer_by(due.remaining()), direct: false, ..call },
             session,
@@ -139,8 +139,8 @@ impl TxnService {
     }
 
     /// Divides the request among the ranges of the current routes.
-    pub(super) fn shares_of(&self, request: &Request) -> Result<Vec<PlacedShare>, ApiError> {
-        let Request { keyspace, txn, home, reads_all_ranges, .. } = request;
+    pub(super) fn shares_of(&self, request: &TxnRequest) -> Result<Vec<RangeShare>, ApiError> {
+        let TxnRequest { keyspace, txn, home, reads_all_ranges, .. } = request;
         divide(&self.topology.routes(), *keyspace, txn, *home, *reads_all_ranges)
     }
 
@@ -149,20 +149,20 @@ impl TxnService {
     /// the range at which the previous attempt gave way.
     async fn decide_eventually(
         self: &Arc<Self>,
-        request: &Arc<Request>,
+        request: &Arc<TxnRequest>,
         due: Deadline,
     ) -> Result<Decided, ApiError> {
         let deadline = request.call.deadline;
         let mut probe_wait = PROBE_WAIT;
-        let mut retries = Retries::new(deadline);
+        let mut retries = RetryBackoff::new(deadline);
         let mut may_open_session = true;
         let (mut conflicts, mut contested) = (0_u32, None);
         let mut ticket = self.queue.ticket(request);
         while ticket.wait_for_older().await {
-            let plan = Plan { contested, ..self.plan(request, probe_wait.peek())? };
+            let plan = AttemptPlan { contested, ..self.plan(request, probe_wait.peek())? };
             let began = self.clock.monotonic();
             let result = if ticket.is_queued() && is_behind_older(&request.replica, &plan) {
-                Err(Failure::GaveWay(contested))
+                Err(Failure::Conflict(contested))
             } else {
                 self.attempt(request, plan, due).await
             };
@@ -177,7 +177,7 @@ impl TxnService {
                     continue;
                 }
                 Err(Failure::Final(error)) => return Err(error),
-                Err(Failure::GaveWay(range)) => {
+                Err(Failure::Conflict(range)) => {
                     ticket.join();
                     (conflicts, contested) = (conflicts + 1, range);
                     // Attempts slow down under load, which a fixed rate of retries would increase.
@@ -193,7 +193,7 @@ impl TxnService {
                 Err(Failure::Split) => {
                     ApiError::Deadline("a range of the transaction is splitting".into())
                 }
-                Err(Failure::NoVote(position, error)) => {
+                Err(Failure::Unavailable(position, error)) => {
                     ticket.leave();
                     probe_wait.advance();
                     // Attempts that cannot succeed would keep the keys of healthy ranges claimed.
@@ -211,7 +211,7 @@ impl TxnService {
     }
 
     /// Plans the next attempt, if this replica can still decide it.
-    fn plan(&self, request: &Request, probe_wait: Duration) -> Result<Plan, ApiError> {
+    fn plan(&self, request: &TxnRequest, probe_wait: Duration) -> Result<AttemptPlan, ApiError> {
         let replica = &request.replica;
         self.topology.local.admit()?;
         let term = self.term_of(replica)?.0;
@@ -220,23 +220,26 @@ impl TxnService {
         }
         let range = replica.options().range;
         let epoch = epoch_of(replica);
-        let split = || self.router.note_refusal(range, ApiError::Split { epoch });
+        let split = || self.router.learn_from_error(range, ApiError::Split { epoch });
         let mut parts = self.shares_of(request)?;
-        let is_home =
-            |of: &PlacedShare| of.part.range == range && of.part.span.contains(request.home);
+        let is_home = |of: &RangeShare| {
+            of.range_span.range == range && of.range_span.span.contains(request.home)
+        };
         let home = parts.remove(parts.iter().position(is_home).ok_or_else(split)?);
-        let planned = self.topology.resolve(Locator::Share(home.part))?.epoch;
-        compare_epochs(range, epoch, planned).map_err(|e| self.router.note_refusal(range, e))?;
+        let expected_epoch =
+            self.topology.resolve(Locator::RangeSpanByKeyspaceId(home.range_span))?.epoch;
+        compare_epochs(range, epoch, expected_epoch)
+            .map_err(|e| self.router.learn_from_error(range, e))?;
         // The ID 0 stands for no attempt.
         let attempt = Attempt { age_ms: request.age_ms, id: self.entropy.u64().max(1), term };
-        Ok(Plan { attempt, epoch: planned, home, parts, probe_wait, contested: None })
+        Ok(AttemptPlan { attempt, epoch: expected_epoch, home, parts, probe_wait, contested: None })
     }
 
     /// Runs one attempt in a task of its own, which continues if the client disconnects.
     async fn attempt(
         self: &Arc<Self>,
-        request: &Arc<Request>,
-        plan: Plan,
+        request: &Arc<TxnRequest>,
+        plan: AttemptPlan,
         due: Deadline,
     ) -> Result<Decided, Failure> {
         let registration = self.running.begin(plan.attempt.id)?;
@@ -253,7 +256,7 @@ impl TxnService {
             }
             .into());
         };
-        if matches!(result, Err(Failure::GaveWay(_) | Failure::Split)) {
+        if matches!(result, Err(Failure::Conflict(_) | Failure::Split)) {
             // The next attempt would conflict with the parts of this one.
             let _ = request.call.deadline.limit(task).await;
         }
@@ -263,8 +266,8 @@ impl TxnService {
 
 /// Whether an older attempt has claimed keys of the home's share. `Decide` would probably give way,
 /// after the parts of `plan` have blocked other requests.
-fn is_behind_older(home: &Replica, plan: &Plan) -> bool {
+fn is_behind_older(home: &Replica, plan: &AttemptPlan) -> bool {
     let claims = kv::Claims::of(&kv::Operation::Txn(plan.home.share.txn.clone()));
     let parts = home.reader().parts();
-    parts.conflicting(&claims).any(|part| part.attempt < plan.attempt)
+    parts.conflicting(&claims).any(|prepared| prepared.attempt < plan.attempt)
 }

@@ -24,7 +24,7 @@
 //! `results` builds the response. The `resolver` completes what a coordinator leaves behind, and
 //! `queue` orders requests for hot keys. See also `docs/internals/transactions.md`.
 //!
-//! `wide_reads` reads the intervals that have keys in all ranges, and `workarounds` runs
+//! `wide_reads` reads the intervals that have keys in all ranges, and `single_range` runs
 //! transactions within one range until the cluster is upgraded to version 6, which has this
 //! protocol. `sessions` opens the client's *session*, by which a range recognizes a retry, at the
 //! home.
@@ -45,8 +45,8 @@ mod results;
 mod running;
 mod sessions;
 mod shares;
+mod single_range;
 mod wide_reads;
-mod workarounds;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,7 +69,7 @@ use crate::validation::Validator;
 pub(crate) use queue::ConflictQueue;
 pub use resolver::{BlockedPart, BlockedParts};
 pub(crate) use running::RunningAttempts;
-pub(crate) use shares::{Extent, check_flat};
+pub(crate) use shares::{RingExtent, check_flat};
 
 /// The first cluster version that has transactions across ranges.
 pub(crate) const TRANSACTIONS_VERSION: u32 = 6;
@@ -187,7 +187,8 @@ impl TxnService {
     }
 }
 
-/// Returns a `Call` with the cluster's own identity, which no change of permissions can stop.
+/// Returns a `CallContext` with the cluster's own identity, which no change of permissions can
+/// stop.
 fn system_call(time: Duration) -> Call {
     Call { identity: Identity::system(), deadline: Deadline::after(time), direct: false }
 }

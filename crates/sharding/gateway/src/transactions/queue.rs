@@ -23,7 +23,7 @@ use holdfast_runtime::Deadline;
 use holdfast_runtime::stages::{self, Stage};
 use tokio::sync::Semaphore;
 
-use super::coordinator::Request;
+use super::coordinator::TxnRequest;
 use crate::types::SessionTag;
 
 /// Maximum number of queued requests, and of ages that are kept for retries.
@@ -58,7 +58,7 @@ struct Queued {
 /// One request's handle on the queue. Dropping it removes the request from the queue.
 pub(super) struct QueueTicket<'a> {
     queue: &'a ConflictQueue,
-    request: &'a Request,
+    request: &'a TxnRequest,
     /// The ticket number and the entry, while the request is in the queue.
     listed: Option<(u64, Arc<Queued>)>,
     is_decided: bool,
@@ -76,7 +76,7 @@ impl ConflictQueue {
     }
 
     /// Returns a ticket for `request`, which is not queued yet.
-    pub(super) fn ticket<'a>(&'a self, request: &'a Request) -> QueueTicket<'a> {
+    pub(super) fn ticket<'a>(&'a self, request: &'a TxnRequest) -> QueueTicket<'a> {
         QueueTicket {
             queue: self,
             request,

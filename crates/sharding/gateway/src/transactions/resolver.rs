@@ -80,7 +80,7 @@ struct Progress {
 
 impl TxnService {
     /// Starts the resolver of a replica that needs one.
-    pub(crate) fn tend(self: &Arc<Self>, replica: &Replica) {
+    pub(crate) fn start_resolver_if_needed(self: &Arc<Self>, replica: &Replica) {
         let range = replica.options().range;
         if needs_resolver(replica) && !self.blocked.0.lock().contains_key(&range) {
             self.blocked.0.lock().insert(range, None);
@@ -163,7 +163,8 @@ impl TxnService {
         let Some(config) = replica.reader().range_config() else { return (job, None) };
         match job {
             Job::Resolve { attempt, home } => {
-                let locator = Locator::Span { keyspace: config.keyspace, position: home };
+                let locator =
+                    Locator::PositionByKeyspaceId { keyspace: config.keyspace, position: home };
                 let finish = Finish { attempt, position: config.span.start, branch: None };
                 let wait = age.clamp(REQUEST_WAIT_MIN, REQUEST_WAIT_MAX);
                 let resolving =

@@ -12,8 +12,7 @@
 //! that the transaction has committed, and sets `results_lost`.
 //!
 //! As in etcd, a transaction has two *branches* of steps, and its compares select one. A range owns
-//! a *span* of key hashes. A `PlacedShare` is a share with its range and span, which are in its
-//! field `part`, even for the home.
+//! a *span* of key hashes. A `RangeShare` is a share with its range and span.
 
 use holdfast_env::{defect, sometimes};
 use holdfast_kv as kv;
@@ -22,8 +21,8 @@ use holdfast_runtime::stall_point;
 
 use super::TxnService;
 use super::attempt::Decided;
-use super::coordinator::Request;
-use super::shares::PlacedShare;
+use super::coordinator::TxnRequest;
+use super::shares::RangeShare;
 use crate::router::{CoordinatorResult, fan_out};
 use crate::topology::Locator;
 use crate::types::{ApiError, ApiResponse};
@@ -44,7 +43,11 @@ impl ShareOutcome {
 
 impl TxnService {
     /// Collects the results of all shares, and merges them.
-    pub(super) async fn respond(&self, request: &Request, decided: Decided) -> CoordinatorResult {
+    pub(super) async fn respond(
+        &self,
+        request: &TxnRequest,
+        decided: Decided,
+    ) -> CoordinatorResult {
         let Decided { plan, header, home, parts } = decided;
         let kv::TxnOutcome { succeeded, revision, .. } = home;
         // `across` has what only transactions across ranges report: the bases, the revision of each
@@ -71,7 +74,7 @@ impl TxnService {
             sometimes!(TXN_REPLAYED);
             // A disaster recovery may have lost the decision, so that the parts were aborted. An
             // unchanged term at the home rules that out. `probe` gets it with a linearizable read.
-            let home = Locator::Id(plan.home.part.range);
+            let home = Locator::Id(plan.home.range_span.range);
             if !defect!(REPLAYED_AFTER_TERM)
                 && self.probe(home, request.call.deadline).await?.header.term.0 != plan.attempt.term
             {
@@ -101,26 +104,33 @@ impl TxnService {
     /// The loop is finite, because each retry is for a narrower span.
     async fn replay(
         &self,
-        request: &Request,
-        placed: &PlacedShare,
+        request: &TxnRequest,
+        placed: &RangeShare,
         succeeded: bool,
         bases: &[SpanPoint],
     ) -> Result<Vec<ShareOutcome>, ApiError> {
-        let Some(base) = bases.iter().find(|base| base.span().covers(placed.part.span)) else {
+        let Some(base) = bases.iter().find(|base| base.span().covers(placed.range_span.span))
+        else {
             let outcome = kv::TxnOutcome { results_lost: true, ..kv::TxnOutcome::default() };
             return Ok(vec![ShareOutcome { steps: Vec::new(), outcome }]);
         };
         let (mut open, mut replayed) = (vec![placed.clone()], Vec::new());
-        while let Some(PlacedShare { part, share }) = open.pop() {
+        while let Some(RangeShare { range_span, share }) = open.pop() {
             let replay = Replay { share: share.clone(), succeeded, base: *base };
-            match self.execute(&request.call, Locator::Share(part), replay.into()).await {
+            match self
+                .execute(&request.call, Locator::RangeSpanByKeyspaceId(range_span), replay.into())
+                .await
+            {
                 Ok((_, kv::Outcome::Txn(outcome))) => {
                     replayed.push(ShareOutcome::new(&share, outcome));
                 }
                 Ok((_, other)) => return Err(ApiError::unexpected("replay", &other)),
                 Err(error) => {
                     let mut halves = self.shares_of(request)?;
-                    halves.retain(|of| part.span.covers(of.part.span) && of.part.span != part.span);
+                    halves.retain(|of| {
+                        range_span.span.covers(of.range_span.span)
+                            && of.range_span.span != range_span.span
+                    });
                     if !error.is_split() || halves.is_empty() {
                         return Err(error);
                     }

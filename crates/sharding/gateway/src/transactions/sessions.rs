@@ -19,7 +19,7 @@ use holdfast_env::defect;
 use holdfast_kv::command::{SessionClose, SessionKeepAlive, SessionOpen, Txn};
 use holdfast_model::position;
 
-use super::coordinator::Request;
+use super::coordinator::TxnRequest;
 use super::shares::visit;
 use super::{TxnService, not_committed};
 use crate::auth::{Keys, Verb};
@@ -31,7 +31,7 @@ impl TxnService {
     ///
     /// # Errors
     /// [`ApiError::SessionExpired`] if it is open in none of those, or has ended at the home.
-    pub(super) async fn provide_session(&self, request: &Request) -> Result<(), ApiError> {
+    pub(super) async fn provide_session(&self, request: &TxnRequest) -> Result<(), ApiError> {
         let call = &request.call;
         let session = request.session.ok_or(ApiError::SessionExpired)?;
         let client = Bytes::from_owner(session.client.to_bytes());

@@ -2,10 +2,9 @@
 //! commit.
 //!
 //! A key's *position* is its 64-bit hash, and each range owns a *span* of the *ring* of all
-//! positions. A `Part` is a range with its span. For example, a transaction compares `alice` in
-//! range 1, and writes `alice`, and `bob` in range 2. Range 1 gets the compare and the first write,
-//! and range 2 gets the second write. The position of the first key, `alice`, is the *home*, and
-//! its range coordinates the commit.
+//! positions. For example, a transaction compares `alice` in range 1, and writes `alice`, and `bob`
+//! in range 2. Range 1 gets the compare and the first write, and range 2 gets the second write. The
+//! position of the first key, `alice`, is the *home*, and its range coordinates the commit.
 //!
 //! The keys of an interval are usually scattered over all ranges. The rules for intervals are:
 //! * If a key contains a `{tag}`, only the tag is hashed. So the keys with the prefix `{user7}/`
@@ -23,12 +22,12 @@ use holdfast_model::{ClusterMap, KeyspaceId, position};
 
 use crate::auth::{Keys, Verb};
 use crate::permissions::{access_of, keys};
-use crate::topology::{Locator, Part, no_keyspace, ranges_in};
+use crate::topology::{Locator, RangeSpan, no_keyspace, ranges_in};
 use crate::types::ApiError;
 
 /// The section of the ring that a transaction refers to.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Extent {
+pub(crate) struct RingExtent {
     /// The position of its first single key, or else of the start of its first interval.
     pub home: u64,
     /// The lowest and the highest position that it needs.
@@ -39,12 +38,12 @@ pub(crate) struct Extent {
 
 /// A share with the range and the span that it was divided for.
 #[derive(Clone, Debug)]
-pub(super) struct PlacedShare {
-    pub part: Part,
+pub(super) struct RangeShare {
+    pub range_span: RangeSpan,
     pub share: Share,
 }
 
-impl Extent {
+impl RingExtent {
     /// Returns the extent of `txn`. An interval without a `{tag}` covers the whole ring if it is
     /// deleted, or if `reads_all_ranges`. Cost: one hash per key.
     pub(crate) fn of(txn: &Txn, reads_all_ranges: impl Fn() -> bool) -> Result<Self, ApiError> {
@@ -70,11 +69,11 @@ impl Extent {
     }
 
     /// Returns the locator (the address for the router) for running the whole transaction in one
-    /// range. A range cannot check that it owns an interval, so with `is_planned` it rejects the
+    /// range. A range cannot check that it owns an interval, so with `checks_epoch` it rejects the
     /// transaction if it has split since the lookup.
     pub(crate) fn together(self, keyspace: &str) -> Locator<'_> {
         let Self { low, high, has_intervals, .. } = self;
-        Locator::Together { keyspace, low, high, is_planned: has_intervals }
+        Locator::PositionInterval { keyspace, low, high, checks_epoch: has_intervals }
     }
 }
 
@@ -99,15 +98,20 @@ pub(super) fn divide(
     txn: &Txn,
     home: u64,
     reads_all_ranges: bool,
-) -> Result<Vec<PlacedShare>, ApiError> {
+) -> Result<Vec<RangeShare>, ApiError> {
     let name = &map.keyspace_with_id(keyspace).ok_or_else(|| no_keyspace(keyspace))?.name;
     let mut shares = BTreeMap::new();
     let mut add = |at: Option<u64>, change: &dyn Fn(&mut Share)| {
-        for part in ranges_in(map, name, at)? {
+        for range_span in ranges_in(map, name, at)? {
             // With `defers_wide_reads`, a range only locks the intervals that can span several
             // ranges, and the coordinator reads their entries later.
             let share = Share { defers_wide_reads: reads_all_ranges, ..Share::default() };
-            change(&mut shares.entry(part.span.start).or_insert(PlacedShare { part, share }).share);
+            change(
+                &mut shares
+                    .entry(range_span.span.start)
+                    .or_insert(RangeShare { range_span, share })
+                    .share,
+            );
         }
         Ok::<(), ApiError>(())
     };

@@ -23,11 +23,11 @@ use holdfast_model::limits::{REQUEST_BYTES_MAX, SCAN_PAGE_KEYS_MAX};
 use holdfast_model::{Revision, Span, position};
 
 use super::TxnService;
-use super::coordinator::Request;
+use super::coordinator::TxnRequest;
 use crate::auth::{Keys, Verb};
 use crate::merge::read_interval;
 use crate::permissions::access_of;
-use crate::query::{Query, ReadSpec, Reply};
+use crate::query::{Query, QueryResult, ReadSpec};
 use crate::router::fan_out;
 use crate::types::{ApiError, Point};
 
@@ -46,7 +46,7 @@ impl TxnService {
     /// Fills in the results of the wide reads of a transaction that ran on `bases`.
     pub(super) async fn read_wide(
         &self,
-        request: &Request,
+        request: &TxnRequest,
         bases: &[SpanPoint],
         outcome: &mut kv::TxnOutcome,
     ) -> Result<(), ApiError> {
@@ -90,13 +90,13 @@ impl TxnService {
     /// `bytes_max`. Also returns whether they do.
     async fn read_unwritten(
         &self,
-        request: &Request,
+        request: &TxnRequest,
         points: &[(Span, Point)],
         read: &RangeRead,
         overlay: &Overlay<'_>,
         bytes_max: usize,
     ) -> Result<(Vec<kv::Entry>, bool), ApiError> {
-        let Request { call, keyspace, .. } = request;
+        let TxnRequest { call, keyspace, .. } = request;
         // Entries that the overlay replaces do not count towards `bytes_max`. So a page may be
         // larger, or a key of the overlay could be returned after one that was left out.
         let page_bytes = if overlay.keys.is_empty() { bytes_max } else { REQUEST_BYTES_MAX };
@@ -124,16 +124,16 @@ impl TxnService {
     /// Reads the version of `key` that the transaction has stored, even if it has expired since.
     async fn read_stored(
         &self,
-        request: &Request,
+        request: &TxnRequest,
         key: &Bytes,
         revision: Revision,
     ) -> Result<kv::Entry, ApiError> {
         let at = Some(Point { revision, clock_ms: 0 });
-        // `is_admitted`: the keyspace's rate limit counts this read, but does not reject it.
+        // `passed_rate_limit`: the keyspace's rate limit counts this read, but does not reject it.
         let spec = ReadSpec { at, is_admitted: true, ..ReadSpec::default() };
         let (locator, query) = (request.at(position(key)), Query::Get(key.clone()));
         match self.router.read(&request.call, locator, &spec, &query).await?.reply {
-            Reply::Get(Some(entry)) => Ok(entry),
+            QueryResult::Get(Some(entry)) => Ok(entry),
             other => Err(ApiError::unexpected("get", &other)),
         }
     }

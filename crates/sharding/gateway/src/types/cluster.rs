@@ -9,8 +9,8 @@
 //! revision for a backup, under the name of a *holder*.
 //!
 //! A *keyspace* is a named set of keys, and a *range* is one of its shards. An *adapter* serves one
-//! client protocol, and a `Call` is the caller's identity and deadline. A *recovery* rebuilds the
-//! ranges that have permanently lost their majority. A *schedule* is a named series of backups.
+//! client protocol. A *recovery* rebuilds the ranges that have permanently lost their majority. A
+//! *schedule* is a named series of backups.
 
 use holdfast_model::{KeyspaceId, NodeId, RangeId};
 use holdfast_wire::system::v1::AuthRecord;

@@ -3,8 +3,7 @@
 //! A *session* lets a range recognize a retried write. A *lease* is a renewable TTL that several
 //! keys share. *Range time* is the replicated clock by which leases and locks expire.
 //!
-//! A *range* is a shard, which owns an arc of the *ring* of key hashes. A `Call` is a request's
-//! caller and deadline, and a `Reply` is the future of its result. A `SessionTag` identifies a
+//! A *range* is a shard, which owns an arc of the *ring* of key hashes. A `SessionTag` identifies a
 //! write within its session.
 
 use bytes::Bytes;

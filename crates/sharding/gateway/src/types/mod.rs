@@ -6,16 +6,14 @@
 //! The *gateway* is the part of a node that authorizes client requests and routes them to the
 //! replicas of their shards. The gRPC, REST and etcd adapters all call it with these types.
 //!
-//! Types whose names say too little:
-//! * `Call` is the caller's identity and deadline, which accompany every request.
-//! * `Point` is a state of a *range* (shard) to read at: a revision and a time.
+//! The less obvious types:
+//! * `HistoryPoint` is a state of a *range* (shard) to read at: a revision and a time.
 //! * `Staleness` bounds the age of a follower's response, and `Usage` is the size of a keyspace
 //!   that has a quota.
 //! * `Fill` is a step of loading data into a range, as in a restore. `RangeRequest` is an operation
 //!   on a range that the control plane requests, not a client.
-//! * A `Session` lets a range recognize a retried write by its `SessionTag`. `SessionOf` addresses
-//!   one by its range, and `SessionFor` by a key or lease (the `SessionSubject`).
-//! * An `Observer` receives metrics, and `Silent` is one that ignores them.
+//! * A `Session` lets a range recognize a retried write by its `SessionTag`.
+//! * An `Observer` receives metrics.
 //! * `ResponseReservation` is memory reserved for a response that is being read. As a
 //!   `HeldReservation`, it lasts until the response has been sent.
 
@@ -41,7 +39,7 @@ pub use kv::{
     BatchGet, BatchWrite, BatchWriteItem, DeletePrefix, Deleted, EtcdRead, Get, GetResult, History,
     ItemFound, ItemWritten, Kv, Scan, ScanPage, SessionTag, Watch, WatchItem, Write,
 };
-pub use observe::{Observer, Operation, Silent, TxnEvent, level_name};
+pub use observe::{NoopObserver, Observer, Operation, TxnEvent, level_name};
 
 pub use crate::errors::{ApiError, LeaderHint};
 pub use crate::memory::{HeldReservation, PoolExhausted, ResponseReservation};

@@ -144,9 +144,9 @@ pub trait Observer: Send + Sync + Debug + 'static {
 
 /// An observer that ignores everything.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Silent;
+pub struct NoopObserver;
 
-impl Observer for Silent {
+impl Observer for NoopObserver {
     fn finished(&self, _: Operation, _: Option<ReadLevel>, _: Code, _: Duration) {}
     fn watch_opened(&self) {}
     fn watch_closed(&self) {}

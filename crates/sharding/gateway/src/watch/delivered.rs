@@ -2,18 +2,18 @@
 //! as the resume token with which the client can continue after a disconnect.
 //!
 //! A *range* is one shard, and has its own revisions. It owns a *span*, an arc of the ring of key
-//! hashes. A `Part` is a range with its span. `RunningToken` is a resume token that is updated in
-//! place. It has one `SpanPosition` for each span, with the revision delivered there.
+//! hashes. `RunningToken` is a resume token that is updated in place. It has one `SpanPosition` for
+//! each span, with the revision delivered there.
 
 use bytes::Bytes;
 use holdfast_model::{RangeId, Revision, Span};
 
 use crate::token::{RunningToken, SpanPosition};
-use crate::topology::Part;
+use crate::topology::RangeSpan;
 use crate::types::Point;
 
 /// The ranges of a watch, and its resume token.
-pub(super) struct Delivered {
+pub(super) struct DeliveredRevisions {
     /// The hash that ties the token to the watch's request; `None` if the watch has no resume
     /// tokens.
     fingerprint: Option<u64>,
@@ -22,7 +22,7 @@ pub(super) struct Delivered {
     token: RunningToken,
 }
 
-impl Delivered {
+impl DeliveredRevisions {
     /// Starts from the revision that each range has `reached`. `is_compact` selects the shorter
     /// encoding of the token (version 2), where its spans allow that.
     pub fn new(
@@ -53,7 +53,7 @@ impl Delivered {
     }
 
     /// Replaces `whole`, which has split, by its halves. They have been delivered as far as it has.
-    pub fn divide(&mut self, whole: RangeId, halves: &[Part]) {
+    pub fn divide(&mut self, whole: RangeId, halves: &[RangeSpan]) {
         let mut reached = Vec::with_capacity(self.ranges.len() + halves.len());
         for &(range, index) in &self.ranges {
             let SpanPosition { span, point } = self.token.seen()[index];

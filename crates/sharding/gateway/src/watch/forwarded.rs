@@ -1,6 +1,6 @@
 //! Forwards a watch to another node, if the client's node has no suitable replica of the range
-//! (shard). This file has both ends of the stream: [`Remote`] receives on the client's node, and
-//! the *serving node* sends from its replica.
+//! (shard). This file has both ends of the stream: [`RemoteSource`] receives on the client's node,
+//! and the *serving node* sends from its replica.
 //!
 //! The first response confirms the start revision. Each later one has events, or none if it is a
 //! *progress report*, which states that everything up to its revision was delivered. A large
@@ -9,8 +9,7 @@
 //! For example, a watch *resumes* from revision 90 while the range is at 100. It receives the
 //! events up to 100 (its *backlog*), then a progress report, and then new events as they happen.
 //!
-//! An *arm* is the part of a watch that follows one range. It consumes these responses as
-//! `ArmItem`s.
+//! A `RangeWatcher`, which follows one range for a watch, consumes these responses as `RangeItem`s.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +26,7 @@ use holdfast_wire::peer::v1::{ForwardWatchRequest, ForwardWatchResponse};
 use holdfast_wire::v1;
 
 use super::WatchService;
-use super::arm::{ARM_BYTES, ArmItem, Filter, Local};
+use super::range_watcher::{Filter, LocalSource, RangeItem, WATCHER_BYTES};
 use crate::auth::Identity;
 use crate::convert;
 use crate::topology::{Target, not_hosted};
@@ -42,7 +41,7 @@ const RESPONSE_BYTES: usize = 1024 * 1024;
 const STREAM_BYTES: usize = 4_096;
 
 /// The receiving end, on the node that the client is connected to.
-pub(super) struct Remote {
+pub(super) struct RemoteSource {
     range: RangeId,
     responses: BoxStream<'static, ForwardWatchResponse>,
     /// Events of a revision whose last part has not arrived yet.
@@ -63,7 +62,7 @@ pub(super) enum Backlog {
     /// The watch began at an earlier revision. A progress report will mark the end of the backlog.
     Resumed,
     /// The receiver did not read the stream for a while, so events may have piled up. A busy range
-    /// sends no progress report, so the arm reopens the stream when it needs one.
+    /// sends no progress report, so the watcher reopens the stream when it needs one.
     Unknown,
 }
 
@@ -75,16 +74,16 @@ pub(super) async fn open(
     target: &Target,
     from: Option<Revision>,
     filter: &Filter,
-) -> Result<(Remote, Header), ApiError> {
+) -> Result<(RemoteSource, Header), ApiError> {
     // With `direct`, the client has forbidden forwarding to another node.
     assert!(!call.direct, "a direct watch is forwarded");
     let range = target.range;
     let request = ForwardWatchRequest {
         range_id: range.0,
         // The epoch, which counts splits, that the range must still have; 0 = any.
-        epoch: target.planned.0,
+        epoch: target.expected_epoch.0,
         // The user that this node has authenticated; empty if the credential was revoked.
-        user: service.authorizer.vouched(&call.identity).to_owned(),
+        user: service.authorizer.authenticated_name(&call.identity).to_owned(),
         token: call.identity.token().map(Bytes::copy_from_slice),
         start: filter.interval.start.clone(),
         end: filter.interval.end.clone(),
@@ -107,7 +106,14 @@ pub(super) async fn open(
     let _charge = service.budget.charge_anyway(STREAM_BYTES);
     let backlog = if from.is_some() { Backlog::Resumed } else { Backlog::None };
     Ok((
-        Remote { range, responses, parts: <_>::default(), users_revision: 0, backlog, _charge },
+        RemoteSource {
+            range,
+            responses,
+            parts: <_>::default(),
+            users_revision: 0,
+            backlog,
+            _charge,
+        },
         header,
     ))
 }
@@ -123,9 +129,9 @@ pub(super) fn broken(range: RangeId) -> ApiError {
     ApiError::NotHere(format!("the watch on range {} was interrupted", range.0))
 }
 
-impl Remote {
+impl RemoteSource {
     /// Returns the next item. After an error, the watch can be continued after the last item.
-    pub async fn next(&mut self) -> Result<ArmItem, ApiError> {
+    pub async fn next(&mut self) -> Result<RangeItem, ApiError> {
         loop {
             let mut response = self.responses.next().await.ok_or_else(|| broken(self.range))?;
             let events = std::mem::take(&mut response.events);
@@ -142,10 +148,10 @@ impl Remote {
             let events = std::mem::take(&mut self.parts).finish();
             if events.is_empty() {
                 self.backlog = Backlog::None;
-                return Ok(ArmItem::Progress { header });
+                return Ok(RangeItem::Progress { header });
             }
             let revisions = vec![kv::RevisionEvents { revision: header.revision, events }];
-            return Ok(ArmItem::Events { header, revisions });
+            return Ok(RangeItem::Events { header, revisions });
         }
     }
 }
@@ -161,16 +167,18 @@ pub(crate) fn serve_forwarded(
     let range = RangeId(request.range_id);
     let is_resumed = request.from_revision != 0;
     let roles = service.authorizer.roles.clone();
-    // `admit` fails while this node is starting or draining.
     let opened = service.topology.local.admit().and_then(|()| {
         let key_bytes = request.start.len() + request.end.len();
-        let charge = service.budget.charge(ARM_BYTES + STREAM_BYTES + key_bytes)?;
-        let replica = service.topology.voter(range).ok_or_else(|| not_hosted(range))?;
+        let charge = service.budget.charge(WATCHER_BYTES + STREAM_BYTES + key_bytes)?;
+        let replica = service.topology.local_voter(range).ok_or_else(|| not_hosted(range))?;
         let from = (request.from_revision != 0).then_some(Revision(request.from_revision));
         let who = Identity::of_peer(&request.user, request.token.as_deref());
-        let who = service.authorizer.caller_for_long(who, request.users_revision)?;
-        let planned = RangeEpoch(request.epoch);
-        Ok((Local::open(&service, replica, planned, &who, from, &filter_of(request))?, charge))
+        let who = service.authorizer.identify_long_lived_caller(who, request.users_revision)?;
+        let expected_epoch = RangeEpoch(request.epoch);
+        Ok((
+            LocalSource::open(&service, replica, expected_epoch, &who, from, &filter_of(request))?,
+            charge,
+        ))
     });
     let (first, state) = match opened {
         Ok((mut local, charge)) => {
@@ -193,8 +201,8 @@ pub(crate) fn serve_forwarded(
         let (service, local, progress_timer, _) = &mut *state;
         let few = |responses: Vec<_>| Right(stream::iter(responses));
         let responses = match local.next(service, &mut None, progress_timer).await {
-            Ok(ArmItem::Events { header, revisions }) => Left(parts_of(header, revisions)),
-            Ok(ArmItem::Progress { header } | ArmItem::Passed { header }) => {
+            Ok(RangeItem::Events { header, revisions }) => Left(parts_of(header, revisions)),
+            Ok(RangeItem::Progress { header } | RangeItem::SilentProgress { header }) => {
                 few(vec![response(&header, Vec::new(), false)])
             }
             Err(error) if error.is_split() && !local.is_distrusted() => {
@@ -203,9 +211,9 @@ pub(crate) fn serve_forwarded(
                 let progress = response(&local.header(service, delivered), Vec::new(), false);
                 return Some((few(vec![progress, failed(&error)]), None));
             }
-            // Only an arm is divided, and this is a source.
-            Ok(ArmItem::Divided { .. }) => return None,
-            Ok(ArmItem::Leaderless { error, .. } | ArmItem::Failed(error)) | Err(error) => {
+            // Only a watcher is divided, and this is a source.
+            Ok(RangeItem::Split { .. }) => return None,
+            Ok(RangeItem::Leaderless { error, .. } | RangeItem::Failed(error)) | Err(error) => {
                 return Some((few(vec![failed(&error)]), None));
             }
         };
@@ -279,10 +287,16 @@ mod tests {
         let responses = stream::iter(responses).boxed();
         let _charge = crate::testing::gateway().shared.parts.watch_budget.charge_anyway(0);
         let (range, backlog) = (RangeId(1), Backlog::None);
-        let mut remote =
-            Remote { range, responses, parts: <_>::default(), users_revision: 0, backlog, _charge };
+        let mut remote = RemoteSource {
+            range,
+            responses,
+            parts: <_>::default(),
+            users_revision: 0,
+            backlog,
+            _charge,
+        };
         let mut revisions = Vec::new();
-        while let Ok(ArmItem::Events { revisions: more, .. }) = remote.next().await {
+        while let Ok(RangeItem::Events { revisions: more, .. }) = remote.next().await {
             revisions.extend(more);
         }
         revisions

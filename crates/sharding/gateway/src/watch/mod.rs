@@ -5,16 +5,16 @@
 //! broken stream is simply reopened at the next revision.
 //!
 //! Terms:
-//! * A *span* is the arc of the hash ring that a range owns. A *part* is a range with its span.
+//! * A *span* is the arc of the hash ring that a range owns.
 //! * A *source* streams the events of one range, from a replica on this node or on another.
-//! * An *arm* is the state for one range of a watch: a source, and the next revision to deliver.
+//! * A *watcher* follows one range of a watch. It has a source, and the next revision to deliver.
 //! * The *resume token* holds the last delivered revision of each span. The client keeps it.
 //! * A *progress report* has no events. It states that everything up to a revision was delivered.
 //!
 //! Example: a client watches a prefix in a keyspace whose only range is at revision 40.
-//! 1. One arm opens at revision 41, and the client receives the token `{ring: 40}`.
+//! 1. One watcher opens at revision 41, and the client receives the token `{ring: 40}`.
 //! 2. A put becomes revision 41, and arrives with the token `{ring: 41}`.
-//! 3. The range splits. Each half gets an arm that starts at 42: `{lower: 41, upper: 41}`.
+//! 3. The range splits. Each half gets a watcher that starts at 42: `{lower: 41, upper: 41}`.
 //! 4. The client reconnects to another node with that token, where both halves resume at 42.
 //!
 //! An undelivered revision from before a split arrives as two items, one for each half.
@@ -27,9 +27,9 @@
 //! Identical watch requests read the same sources; see [`shared`]. `docs/internals/watches.md` has
 //! the whole path of a watch.
 
-mod arm;
 mod delivered;
 mod forwarded;
+mod range_watcher;
 mod replaced;
 mod shared;
 mod skipping;
@@ -54,15 +54,15 @@ use crate::limits::Limits;
 use crate::permissions::Authorizer;
 use crate::router::{Router, fan_out};
 use crate::token::{Kind, Token, fingerprint};
-use crate::topology::{Part, Topology, position_of_prefix};
+use crate::topology::{RangeSpan, Topology, position_of_prefix};
 use crate::types::{ApiError, Call, Header, Items, Watch, WatchItem};
 use crate::validation::Validator;
 use crate::watch_budget::WatchBudget;
-use arm::{ARM_BYTES, Arm, ArmItem, Filter, LEADERLESS_REPEAT_MAX};
-use delivered::Delivered;
+use delivered::DeliveredRevisions;
+use range_watcher::{Filter, LEADERLESS_REPEAT_MAX, RangeItem, RangeWatcher, WATCHER_BYTES};
 
 pub(crate) use forwarded::serve_forwarded;
-pub(crate) use shared::Sharing;
+pub(crate) use shared::SharedWatches;
 
 /// Another node counts as reachable for this long after it has sent events.
 const REACHABLE_FOR: Duration = Duration::from_secs(3);
@@ -73,7 +73,7 @@ const WATCH_BYTES: usize = 1_280;
 pub(crate) struct WatchService {
     /// Checks that a caller may use a keyspace.
     pub admission: Arc<Admission>,
-    /// Plans the parts of a watch, and finds replicas that can serve them.
+    /// Plans the ranges of a watch, and finds replicas that can serve them.
     pub router: Arc<Router>,
     /// This node's view of the ranges and their replicas.
     pub topology: Arc<Topology>,
@@ -84,7 +84,7 @@ pub(crate) struct WatchService {
     /// The limits on the number and the memory of watches.
     pub budget: WatchBudget,
     /// The sources that equal watches share.
-    pub sharing: Arc<Sharing>,
+    pub sharing: Arc<SharedWatches>,
 }
 
 impl WatchService {
@@ -100,8 +100,8 @@ impl WatchService {
 
 /// The start of a watch in one range. Without `from`, it starts after the current revision.
 #[derive(Clone, Copy)]
-struct Begin {
-    part: Part,
+struct RangeStart {
+    range_span: RangeSpan,
     from: Option<Revision>,
 }
 
@@ -110,14 +110,14 @@ struct CheckedWatch {
     filter: Filter,
     /// A hash of the request, which ties resume tokens to it and identifies equal watches.
     fingerprint: u64,
-    begins: Vec<Begin>,
+    starts: Vec<RangeStart>,
 }
 
 /// The sources of a watch.
-struct Opened {
-    /// Each part, with the header of the revision after which it begins.
-    begun: Vec<(Part, Header)>,
-    items: BoxStream<'static, ArmItem>,
+struct OpenedSources {
+    /// Each range, with the header of the revision after which it begins.
+    started: Vec<(RangeSpan, Header)>,
+    items: BoxStream<'static, RangeItem>,
 }
 
 async fn open(
@@ -133,37 +133,40 @@ async fn open(
     let checked = check_request(&service, &call, &request).await?;
     let Interval { start, end } = &checked.filter.interval;
     // `slot` counts toward the keyspace's limit on watches, and `charge` toward the memory budget.
-    // `counted` tracks whether another watch of the same keys is open.
-    let admit = || service.budget.admit(&service.topology.map.peek(), &request.keyspace);
+    // `registration` tracks whether another watch of the same keys is open.
+    let admit = || service.budget.acquire_slot(&service.topology.map.peek(), &request.keyspace);
     let slot = (!call.identity.is_system()).then(admit).transpose()?;
     let charge = service.budget.charge(WATCH_BYTES + 2 * (start.len() + end.len()))?;
-    let counted = shared::Counted::new(&service.sharing, checked.fingerprint);
+    let registration = shared::WatchRegistration::new(&service.sharing, checked.fingerprint);
     let fingerprint = (!request.no_tokens).then_some(checked.fingerprint);
-    let opened = open_sources(&service, &call, &request, checked, counted.has_equal).await;
+    let opened = open_sources(&service, &call, &request, checked, registration.has_equal).await;
     let mut header = service.topology.plain_header();
-    let Opened { begun, items } = match opened {
+    let OpenedSources { started, items } = match opened {
         Ok(opened) => opened,
         // A watch that is rejected for load or permissions was never created, so it is not
         // canceled.
         Err(error @ ApiError::Overloaded { .. }) => return Err(error),
         Err(error) if error.is_about_caller() => return Err(error),
-        Err(error) => return Ok(refused(header, error, &request)),
+        Err(error) => return Ok(canceled_at_start(header, error, &request)),
     };
-    if let [(_, only)] = begun.as_slice() {
+    if let [(_, only)] = started.as_slice() {
         header = *only;
     }
-    let reached = begun.iter().map(|(part, at)| (part.range, part.span, at.revision)).collect();
+    let reached = started
+        .iter()
+        .map(|(range_span, at)| (range_span.range, range_span.span, at.revision))
+        .collect();
     // Every response has the token, so its size is most of the cost of an event on many ranges.
     let is_compact = service.topology.has_compact_tokens(&request.keyspace)
         || request.compact_tokens
-            && begun.len() > 1
+            && started.len() > 1
             && service.topology.local.version() >= shared::SHARING_VERSION;
-    let delivered = Delivered::new(fingerprint, reached, is_compact);
+    let delivered = DeliveredRevisions::new(fingerprint, reached, is_compact);
     let created = WatchItem::Created { header, resume_token: delivered.token() };
-    let is_here = move |range| service.topology.voter(range).is_some();
-    let items = stream::iter([created]).chain(merged(items, delivered, is_here));
+    let is_local = move |range| service.topology.local_voter(range).is_some();
+    let items = stream::iter([created]).chain(merged(items, delivered, is_local));
     Ok(Box::pin(items.map(move |item| {
-        let _held_while_open = (&slot, &charge, &counted);
+        let _held_while_open = (&slot, &charge, &registration);
         Ok(item)
     })))
 }
@@ -175,72 +178,85 @@ async fn open_sources(
     request: &Watch,
     checked: CheckedWatch,
     has_equal: bool,
-) -> Result<Opened, ApiError> {
+) -> Result<OpenedSources, ApiError> {
     let (filter, fingerprint) = (checked.filter.clone(), checked.fingerprint);
     let opened = if has_equal && shared::may_share(service, call, request, &checked) {
         shared::subscribe(service, call, request, checked).await?
     } else {
-        open_alone(service, call, request, checked).await?
+        open_unshared(service, call, request, checked).await?
     };
-    let parts = opened.begun.iter().map(|(part, _)| *part).collect();
-    match skipping::check_first_revision(service, call, request, &filter, parts).await? {
+    let range_spans = opened.started.iter().map(|(range_span, _)| *range_span).collect();
+    match skipping::check_first_revision(service, call, request, &filter, range_spans).await? {
         None => Ok(opened),
-        Some(begins) => {
+        Some(starts) => {
             drop(opened);
-            open_alone(service, call, request, CheckedWatch { filter, fingerprint, begins }).await
+            open_unshared(service, call, request, CheckedWatch { filter, fingerprint, starts })
+                .await
         }
     }
 }
 
 /// Opens a watch that has its own sources.
-async fn open_alone(
+async fn open_unshared(
     service: &Arc<WatchService>,
     call: &Call,
     request: &Watch,
-    CheckedWatch { begins, filter, .. }: CheckedWatch,
-) -> Result<Opened, ApiError> {
-    let arms = open_arms(service, call, &request.keyspace.as_str().into(), begins, &filter).await?;
-    let begun = arms.iter().map(|(arm, header)| (arm.part(), *header)).collect();
-    let arms = arms.into_iter().map(|(arm, _)| arm).collect();
-    Ok(Opened { begun, items: Arm::items(arms, &request.progress) })
+    CheckedWatch { starts, filter, .. }: CheckedWatch,
+) -> Result<OpenedSources, ApiError> {
+    let watchers =
+        open_watchers(service, call, &request.keyspace.as_str().into(), starts, &filter).await?;
+    let started =
+        watchers.iter().map(|(watcher, header)| (watcher.range_span(), *header)).collect();
+    let watchers = watchers.into_iter().map(|(watcher, _)| watcher).collect();
+    Ok(OpenedSources { started, items: RangeWatcher::items(watchers, &request.progress) })
 }
 
-/// Opens the arms of a watch. A range that turns out to have split is replaced by its halves.
-async fn open_arms(
+/// Opens the watchers of a watch. A range that turns out to have split is replaced by its halves.
+async fn open_watchers(
     service: &Arc<WatchService>,
     call: &Call,
     keyspace: &Arc<str>,
-    mut begins: Vec<Begin>,
+    mut starts: Vec<RangeStart>,
     filter: &Filter,
-) -> Result<Vec<(Arm, Header)>, ApiError> {
-    // Opening takes about as much memory as the arms, which are then charged without a check.
-    let _opening = service.budget.charge(begins.len() * ARM_BYTES)?;
-    let mut arms = Vec::new();
-    while !begins.is_empty() {
-        let round = std::mem::take(&mut begins);
-        let opening = round
-            .iter()
-            .map(|begin| Arm::open(service, call, keyspace, begin.part, begin.from, filter));
+) -> Result<Vec<(RangeWatcher, Header)>, ApiError> {
+    // Opening takes about as much memory as the watchers, which are then charged without a check.
+    let _opening = service.budget.charge(starts.len() * WATCHER_BYTES)?;
+    let mut watchers = Vec::new();
+    while !starts.is_empty() {
+        let round = std::mem::take(&mut starts);
+        let opening = round.iter().map(|range_start| {
+            RangeWatcher::open(
+                service,
+                call,
+                keyspace,
+                range_start.range_span,
+                range_start.from,
+                filter,
+            )
+        });
         let opening: Vec<_> = opening.collect();
         let opened = fan_out(opening).await;
-        for (begin, opened) in round.into_iter().zip(opened) {
+        for (range_start, opened) in round.into_iter().zip(opened) {
             match opened {
-                Ok(opened) => arms.push(opened),
+                Ok(opened) => watchers.push(opened),
                 Err(error) => {
-                    let halves = service.topology.divide(keyspace, begin.part, &error);
-                    begins.extend(
-                        halves.ok_or(error)?.into_iter().map(|part| Begin { part, ..begin }),
+                    let halves = service.topology.divide(keyspace, range_start.range_span, &error);
+                    starts.extend(
+                        halves
+                            .ok_or(error)?
+                            .into_iter()
+                            .map(|range_span| RangeStart { range_span, ..range_start }),
                     );
                 }
             }
         }
     }
-    Ok(arms)
+    Ok(watchers)
 }
 
 /// Returns the stream of a valid watch that cannot start. The watch is created and then canceled,
 /// so that the client sees the same items as after a later failure.
-fn refused(header: Header, error: ApiError, request: &Watch) -> Items<WatchItem> {
+fn canceled_at_start(header: Header, error: ApiError, request: &Watch) -> Items<WatchItem> {
     let resume_token = request.resume_token.clone();
     let created = WatchItem::Created { header, resume_token: resume_token.clone() };
     stream::iter([created, WatchItem::Canceled { error, resume_token }]).map(Ok).boxed()
@@ -264,11 +280,14 @@ async fn check_request(
     };
     let token = (Kind::Watch, &request.resume_token);
     let of = |id| fingerprint_of(id, request);
-    let (fingerprint, token) = service.topology.resumed(keyspace, token, of)?;
-    let parts = service.router.plan(call, keyspace, request.range, at, token.as_ref()).await?;
-    let begin =
-        |part: Part| Begin { part, from: first_revision(request.from, token.as_ref(), part.span) };
-    let begins = parts.into_iter().map(begin).collect();
+    let (fingerprint, token) = service.topology.decode_resume_token(keyspace, token, of)?;
+    let range_spans =
+        service.router.plan_ranges(call, keyspace, request.range, at, token.as_ref()).await?;
+    let range_start = |range_span: RangeSpan| RangeStart {
+        range_span,
+        from: first_revision(request.from, token.as_ref(), range_span.span),
+    };
+    let starts = range_spans.into_iter().map(range_start).collect();
     let filter = Filter {
         interval,
         previous: request.previous,
@@ -276,7 +295,7 @@ async fn check_request(
         no_deletes: request.no_deletes,
         needs_leader: request.needs_leader,
     };
-    Ok(CheckedWatch { filter, fingerprint, begins })
+    Ok(CheckedWatch { filter, fingerprint, starts })
 }
 
 /// Returns the fingerprint of all watches of `prefix` in `range`, whatever their options are.
@@ -331,21 +350,21 @@ fn first_revision(from: Revision, token: Option<&Token>, span: Span) -> Option<R
 
 /// The ranges of a watch that have no known leader.
 #[derive(Default)]
-struct Leaderless {
+struct LeaderlessRanges {
     /// The ranges that have reported this, with the expiry of each report.
     ranges: BTreeMap<RangeId, Deadline>,
     /// The time until which another node counts as reachable.
-    heard: Option<Deadline>,
+    remote_reachable_until: Option<Deadline>,
     /// A range of this node that had a leader at the last check, which saves checking all again.
-    led: Option<RangeId>,
+    last_with_leader: Option<RangeId>,
 }
 
-impl Leaderless {
+impl LeaderlessRanges {
     /// Records that `range` has sent something.
-    fn remove(&mut self, range: RangeId, is_here: impl Fn(RangeId) -> bool) {
+    fn remove(&mut self, range: RangeId, is_local: impl Fn(RangeId) -> bool) {
         self.ranges.remove(&range);
-        if !is_here(range) {
-            self.heard = Some(Deadline::after(REACHABLE_FOR));
+        if !is_local(range) {
+            self.remote_reachable_until = Some(Deadline::after(REACHABLE_FOR));
         }
     }
 
@@ -356,34 +375,36 @@ impl Leaderless {
         &mut self,
         range: RangeId,
         ranges: impl Iterator<Item = &'a RangeId> + Clone,
-        is_here: impl Fn(RangeId) -> bool,
+        is_local: impl Fn(RangeId) -> bool,
     ) -> bool {
         self.ranges.insert(range, Deadline::after(LEADERLESS_REPEAT_MAX));
-        if self.heard.is_some_and(|until| !until.has_passed()) {
+        if self.remote_reachable_until.is_some_and(|until| !until.has_passed()) {
             return false;
         }
-        let is_led = |range: &RangeId| self.ranges.get(range).is_none_or(|at| at.has_passed());
-        if self.led.is_some_and(|led| is_led(&led) && is_here(led)) {
+        let has_leader = |range: &RangeId| self.ranges.get(range).is_none_or(|at| at.has_passed());
+        if self.last_with_leader.is_some_and(|last_with_leader| {
+            has_leader(&last_with_leader) && is_local(last_with_leader)
+        }) {
             return false;
         }
-        let mut here = ranges.clone().copied().filter(|range| is_here(*range)).peekable();
+        let mut here = ranges.clone().copied().filter(|range| is_local(*range)).peekable();
         if here.peek().is_none() {
-            return !ranges.clone().any(is_led);
+            return !ranges.clone().any(has_leader);
         }
         // Ranges tend to report in ascending order.
-        self.led = here.filter(is_led).max();
-        self.led.is_none()
+        self.last_with_leader = here.filter(has_leader).max();
+        self.last_with_leader.is_none()
     }
 }
 
 /// Merges the items of all ranges into one stream, which is canceled as soon as one range fails.
-/// `is_here` returns whether this node hosts a range.
+/// `is_local` returns whether this node hosts a range.
 fn merged(
-    sources: BoxStream<'static, ArmItem>,
-    mut delivered: Delivered,
-    is_here: impl Fn(RangeId) -> bool + Send + Sync,
+    sources: BoxStream<'static, RangeItem>,
+    mut delivered: DeliveredRevisions,
+    is_local: impl Fn(RangeId) -> bool + Send + Sync,
 ) -> impl Stream<Item = WatchItem> + Send {
-    let (mut sources, mut leaderless) = (Some(sources), Leaderless::default());
+    let (mut sources, mut leaderless) = (Some(sources), LeaderlessRanges::default());
     stream::poll_fn(move |context| {
         let Some(items) = &mut sources else { return Poll::Ready(None) };
         let error = loop {
@@ -391,25 +412,27 @@ fn merged(
                 return Poll::Ready(None);
             };
             match item {
-                ArmItem::Events { header, revisions } => {
-                    leaderless.remove(header.range, &is_here);
+                RangeItem::Events { header, revisions } => {
+                    leaderless.remove(header.range, &is_local);
                     delivered.advance(header.range, header.revision);
                     let resume_token = delivered.token();
                     return Some(WatchItem::Events { header, revisions, resume_token }).into();
                 }
-                ArmItem::Progress { header } => {
+                RangeItem::Progress { header } => {
                     delivered.advance(header.range, header.revision);
                     let resume_token = delivered.token();
                     return Some(WatchItem::Progress { header, resume_token }).into();
                 }
-                ArmItem::Passed { header } => delivered.advance(header.range, header.revision),
-                ArmItem::Leaderless { range, error } => {
-                    if leaderless.add(range, delivered.ranges(), &is_here) {
+                RangeItem::SilentProgress { header } => {
+                    delivered.advance(header.range, header.revision)
+                }
+                RangeItem::Leaderless { range, error } => {
+                    if leaderless.add(range, delivered.ranges(), &is_local) {
                         break error;
                     }
                 }
-                ArmItem::Divided { range, halves } => delivered.divide(range, &halves),
-                ArmItem::Failed(error) => break error,
+                RangeItem::Split { range, halves } => delivered.divide(range, &halves),
+                RangeItem::Failed(error) => break error,
             }
         };
         sources = None;
@@ -640,19 +663,23 @@ mod tests {
     }
 
     /// A range without a leader, which reports that every second.
-    fn leaderless(range: u64) -> BoxStream<'static, ArmItem> {
+    fn leaderless(range: u64) -> BoxStream<'static, RangeItem> {
         let says = move |()| async move {
             sleep(Duration::from_secs(1)).await;
             let range = RangeId(range);
-            Some((ArmItem::Leaderless { range, error: leader_lost(range) }, ()))
+            Some((RangeItem::Leaderless { range, error: leader_lost(range) }, ()))
         };
         stream::unfold((), says).boxed()
     }
 
     /// A watch of ranges 1 and 2.
-    fn delivered() -> Delivered {
+    fn delivered() -> DeliveredRevisions {
         let reached = |(id, span)| (RangeId(id), span, Revision(10));
-        Delivered::new(Some(1), (1..).zip(Span::split_ring(2)).map(reached).collect(), false)
+        DeliveredRevisions::new(
+            Some(1),
+            (1..).zip(Span::split_ring(2)).map(reached).collect(),
+            false,
+        )
     }
 
     #[tokio::test(start_paused = true)]
@@ -660,10 +687,10 @@ mod tests {
         let events = stream::once(async {
             sleep(Duration::from_secs(30)).await;
             let header = Header { range: RangeId(2), revision: Revision(11), ..Header::default() };
-            ArmItem::Events { header, revisions: Vec::new() }
+            RangeItem::Events { header, revisions: Vec::new() }
         });
-        let led = events.chain(stream::pending()).boxed();
-        let sources = stream::select_all([leaderless(1), led]).boxed();
+        let last_with_leader = events.chain(stream::pending()).boxed();
+        let sources = stream::select_all([leaderless(1), last_with_leader]).boxed();
         let mut items = std::pin::pin!(merged(sources, delivered(), |_| true));
         let first = items.next().await.unwrap();
         assert!(matches!(first, WatchItem::Events { header, .. } if header.range == RangeId(2)));
@@ -676,7 +703,7 @@ mod tests {
             sleep(Duration::from_millis(900)).await;
             let revision = Revision(revision + 1);
             let header = Header { range: RangeId(2), revision, ..Header::default() };
-            Some((ArmItem::Events { header, revisions: Vec::new() }, revision.0))
+            Some((RangeItem::Events { header, revisions: Vec::new() }, revision.0))
         };
         let sources = stream::select_all([stream::unfold(10, told).boxed(), leaderless(1)]).boxed();
         let hosted_here = |range| range == RangeId(1);
@@ -689,9 +716,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_watch_ends_where_no_range_of_this_node_has_a_leader() {
         let hosted: [fn(RangeId) -> bool; 3] = [|_| true, |range| range == RangeId(1), |_| false];
-        for is_here in hosted {
+        for is_local in hosted {
             let sources = stream::select_all([leaderless(1), leaderless(2)]).boxed();
-            let mut items = std::pin::pin!(merged(sources, delivered(), is_here));
+            let mut items = std::pin::pin!(merged(sources, delivered(), is_local));
             let end = items.next().await.unwrap();
             assert!(matches!(end, WatchItem::Canceled { error: ApiError::NoQuorum(_), .. }));
             assert!(items.next().await.is_none());
@@ -723,7 +750,7 @@ mod tests {
     fn a_watch_has_tokens_unless_its_caller_wants_none() {
         for has_tokens in [true, false] {
             let reached = vec![(RangeId(1), Span::ALL, Revision(10))];
-            let delivered = Delivered::new(has_tokens.then_some(1), reached, false);
+            let delivered = DeliveredRevisions::new(has_tokens.then_some(1), reached, false);
             assert_eq!(!delivered.token().is_empty(), has_tokens);
         }
     }

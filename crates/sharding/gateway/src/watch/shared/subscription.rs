@@ -1,19 +1,18 @@
 //! A *subscription*: the stream of one watch that shares its events with equal watches.
 //!
 //! If a thousand clients watch the same keys with the same options, the node fetches the events
-//! only once, into one *feed* (a log of recent revisions) for each range (shard). Together these
-//! feeds are a *topic*. Each subscription has a *reader*, its position, in each feed. It copies the
-//! events from there as [`ArmItem`]s, and checks its own caller's permission for every item.
+//! only once, into one *buffer* (a log of recent revisions) for each range (shard). Together these
+//! buffers are a *topic*. Each subscription has a *reader*, its position, in each buffer. It copies
+//! the events from there as [`RangeItem`]s, and checks its own caller's permission for every item.
 //!
 //! A *progress report* is a response without events. Its `Header` has the revision that the watch
 //! has reached, which advances the *token* with which the client can resume. With 1,000 watches of
 //! 100 quiet ranges, one report from each range would make 100,000 responses. So the reports of
-//! *crowded* feeds, those with many readers, are combined into one for each watch every 30 s. A
-//! report that the client requests is not delayed.
+//! buffers with many readers are combined into one for each watch every 30 s. A report that the
+//! client requests is not delayed.
 //!
-//! A `Part` is one range with the keys that the watch covers in it. When the range splits, the
-//! watch continues in its two *halves*. A *memory slot* is a permit to copy a large batch of
-//! events.
+//! When a range splits, the watch continues in its two *halves*. A *memory slot* is a permit to
+//! copy a large batch of events.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -29,15 +28,15 @@ use holdfast_runtime::sleep;
 use tokio::sync::watch::Receiver;
 use tokio_stream::wrappers::WatchStream;
 
-use super::feed::{End, Read};
-use super::joining::Member;
-use crate::topology::Part;
+use super::event_buffer::{LeaveReason, ReadResult};
+use super::joining::TopicMember;
+use crate::topology::RangeSpan;
 use crate::types::{Call, Header, Point};
-use crate::watch::arm::{ArmItem, BATCH_BYTES, permit};
 use crate::watch::forwarded::broken;
+use crate::watch::range_watcher::{BATCH_BYTES, RangeItem, authorize_watch};
 
-/// Interval at which a watch combines the progress of its crowded feeds into one report. Otherwise
-/// thousands of quiet watches would each get a response for each of hundreds of ranges.
+/// Interval at which a watch combines the progress of buffers with many readers into one report.
+/// Otherwise thousands of quiet watches would each get a response for each of hundreds of ranges.
 const COLLECT_EVERY: Duration = Duration::from_secs(30);
 /// Watches are spread over this many offsets in that interval, so that Raft can run between them.
 const COLLECT_PHASES: u32 = 256;
@@ -53,7 +52,7 @@ enum Signal {
 /// The items of all ranges of a watch.
 pub(super) struct Subscription {
     /// The watch's membership in its topic.
-    member: Member,
+    member: TopicMember,
     call: Call,
     ranges: Vec<RangeId>,
     /// The other reasons to wake the watch: a change of permissions, a progress request, or the
@@ -64,12 +63,12 @@ pub(super) struct Subscription {
     /// The latest progress that has not been sent to the caller in a token yet.
     unreported: Option<Header>,
     /// The next item, while it waits for a memory slot.
-    copying: Option<BoxFuture<'static, ArmItem>>,
+    copying: Option<BoxFuture<'static, RangeItem>>,
 }
 
 impl Subscription {
     pub fn new(
-        member: Member,
+        member: TopicMember,
         call: Call,
         ranges: Vec<RangeId>,
         progress: Option<Receiver<u64>>,
@@ -99,60 +98,67 @@ impl Subscription {
     /// Requests a report that reaches the revision of this node's replica, or `elsewhere` if the
     /// node has none.
     fn request_progress(&self, range: RangeId, elsewhere: Revision) {
-        let Member { topic, id, .. } = &self.member;
-        let here = topic.service.topology.voter(range).map(|replica| replica.reader().point());
+        let TopicMember { topic, id, .. } = &self.member;
+        let here =
+            topic.service.topology.local_voter(range).map(|replica| replica.reader().point());
         let (revision, clock_ms) = here.map_or((elsewhere, 0), |at| (at.revision, at.clock_ms));
         topic.with(|state| state.request_progress(*id, range, Point { revision, clock_ms }));
     }
 
-    fn poll_item(&mut self, context: &mut Context<'_>) -> Poll<ArmItem> {
+    fn poll_item(&mut self, context: &mut Context<'_>) -> Poll<RangeItem> {
         loop {
             if let Some(copying) = &mut self.copying {
                 let item = ready!(copying.poll_unpin(context));
                 self.copying = None;
                 return Poll::Ready(item);
             }
-            let Member { topic, id, .. } = &self.member;
-            let Some((part, read)) = topic.with(|state| state.read(*id, context.waker())) else {
+            let TopicMember { topic, id, .. } = &self.member;
+            let Some((range_span, read)) = topic.with(|state| state.read(*id, context.waker()))
+            else {
                 let Some(header) = self.unreported else { return Poll::Pending };
-                return Poll::Ready(ArmItem::Progress { header });
+                return Poll::Ready(RangeItem::Progress { header });
             };
-            if let Some(item) = self.item_of(part, read) {
+            if let Some(item) = self.item_of(range_span, read) {
                 return Poll::Ready(item);
             }
         }
     }
 
-    fn item_of(&mut self, part: Part, read: Read) -> Option<ArmItem> {
-        let range = part.range;
+    fn item_of(&mut self, range_span: RangeSpan, read: ReadResult) -> Option<RangeItem> {
+        let range = range_span.range;
         Some(match read {
-            Read::Events { header, revisions, bytes } if bytes <= COPY_BYTES_MAX => {
+            ReadResult::Events { header, revisions, bytes } if bytes <= COPY_BYTES_MAX => {
                 copied(header, &revisions)
             }
-            Read::Events { header, revisions, .. } => {
+            ReadResult::Events { header, revisions, .. } => {
                 let sharing = self.member.topic.service.sharing.clone();
                 let copy = move || std::future::ready(copied(header, &revisions));
                 self.copying = Some(Box::pin(async move {
-                    sharing.slots.run(copy).await.unwrap_or_else(|| ArmItem::Failed(broken(range)))
+                    sharing
+                        .slots
+                        .run(copy)
+                        .await
+                        .unwrap_or_else(|| RangeItem::Failed(broken(range)))
                 }));
                 return None;
             }
-            Read::Progress { header, may_wait: true } => {
+            ReadResult::Progress { header, may_wait: true } => {
                 self.unreported = Some(header);
                 // Not sent to the client: it only advances the token of the next response.
-                ArmItem::Passed { header }
+                RangeItem::SilentProgress { header }
             }
-            Read::Progress { header, .. } => ArmItem::Progress { header },
-            Read::Leaderless(error) => ArmItem::Leaderless { range, error },
-            // The feed has evicted the reader's position, so the reader moves to another feed.
-            Read::Left(reader, End::Displaced) => {
-                self.member.rejoin(part, reader, false);
+            ReadResult::Progress { header, .. } => RangeItem::Progress { header },
+            ReadResult::Leaderless(error) => RangeItem::Leaderless { range, error },
+            // The buffer has evicted the reader's position, so the reader moves to another buffer.
+            ReadResult::Left(reader, LeaveReason::Evicted) => {
+                self.member.rejoin(range_span, reader, false);
                 return None;
             }
-            Read::Left(mut reader, End::Divided(halves)) => {
+            ReadResult::Left(mut reader, LeaveReason::Split(halves)) => {
                 // Each half counts its own revisions, so drop the revision that a requested report
                 // had to reach: the upper half may never get there.
-                let reports = reader.progress_owed.take().is_some() || self.has_requested_progress;
+                let reports =
+                    reader.requested_progress.take().is_some() || self.has_requested_progress;
                 self.ranges.retain(|other| *other != range);
                 for half in &halves {
                     self.ranges.push(half.range);
@@ -161,20 +167,20 @@ impl Subscription {
                         self.request_progress(half.range, Revision(0));
                     }
                 }
-                ArmItem::Divided { range, halves }
+                RangeItem::Split { range, halves }
             }
-            Read::Left(_, End::Failed(error)) => ArmItem::Failed(error),
+            ReadResult::Left(_, LeaveReason::Failed(error)) => RangeItem::Failed(error),
         })
     }
 }
 
 impl Stream for Subscription {
-    type Item = ArmItem;
+    type Item = RangeItem;
 
-    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<ArmItem>> {
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<RangeItem>> {
         let this = self.get_mut();
         while let Poll::Ready(Some(signal)) = this.signals.poll_next_unpin(context) {
-            let Member { topic, id, .. } = &this.member;
+            let TopicMember { topic, id, .. } = &this.member;
             match signal {
                 Signal::RolesChanged => {}
                 Signal::ProgressDue => topic.with(|state| state.collect_progress(*id)),
@@ -189,10 +195,12 @@ impl Stream for Subscription {
         let item = this.poll_item(context);
         // After the read, so that the rules are not older than the item.
         let topic = &this.member.topic;
-        if let Err(error) = permit(&topic.service, &this.call, &topic.keyspace, &topic.filter) {
-            return Poll::Ready(Some(ArmItem::Failed(error)));
+        if let Err(error) =
+            authorize_watch(&topic.service, &this.call, &topic.keyspace, &topic.filter)
+        {
+            return Poll::Ready(Some(RangeItem::Failed(error)));
         }
-        if let Poll::Ready(ArmItem::Events { .. } | ArmItem::Progress { .. }) = item {
+        if let Poll::Ready(RangeItem::Events { .. } | RangeItem::Progress { .. }) = item {
             this.unreported = None;
         }
         item.map(Some)
@@ -200,7 +208,7 @@ impl Stream for Subscription {
 }
 
 /// Returns an item of its own for one watch. Keys and values stay shared.
-fn copied(header: Header, revisions: &[Arc<RevisionEvents>]) -> ArmItem {
+fn copied(header: Header, revisions: &[Arc<RevisionEvents>]) -> RangeItem {
     let revisions = revisions.iter().map(|events| RevisionEvents::clone(events)).collect();
-    ArmItem::Events { header, revisions }
+    RangeItem::Events { header, revisions }
 }

@@ -3,12 +3,11 @@
 //! Such watches need the same events, so the node fetches them once for all of them.
 //!
 //! Terms:
-//! * A *range* is a shard. A `Part` is a range with the interval of key hashes that a watch covers.
-//! * A *feed* is a buffer of one part's recent revisions, and a *reader* is the position of one
-//!   watch in one feed.
-//! * The *inbox* of a watch lists the feeds that may have something new for it.
+//! * A *buffer* holds the recent revisions of one range (shard), and a *reader* is the position of
+//!   one watch in one buffer.
+//! * The *inbox* of a watch lists the buffers that may have something new for it.
 //! * A *progress report* tells a watch that it has all events up to a revision. A reader's
-//!   `progress_owed` is the revision that a requested report has to reach.
+//!   `requested_progress` is the revision that a requested report has to reach.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
@@ -18,40 +17,40 @@ use bytes::Bytes;
 use holdfast_env::lock::Mutex;
 use holdfast_model::{RangeId, Revision};
 
-use super::feed::{Feed, Read, Reader};
-use crate::topology::Part;
+use super::event_buffer::{EventBuffer, ReadResult, Reader};
+use crate::topology::RangeSpan;
 use crate::types::Point;
 use crate::watch::WatchService;
-use crate::watch::arm::Filter;
+use crate::watch::range_watcher::Filter;
 
-/// Bytes of events that the feeds of a topic keep together for readers that are behind.
+/// Bytes of events that the buffers of a topic keep together for readers that are behind.
 const TOPIC_LOG_BYTES_MAX: usize = 16 << 20;
-/// The same for one feed.
-const FEED_LOG_BYTES_MAX: usize = 2 << 20;
+/// The same for one buffer.
+const BUFFER_LOG_BYTES_MAX: usize = 2 << 20;
 /// Capacity that the queue of a watch keeps while it is empty.
 const IDLE_QUEUE_MAX: usize = 16;
 
-/// The keyspace, key interval and options of watches that can share feeds. The flags are those of
+/// The keyspace, key interval and options of watches that can share buffers. The flags are those of
 /// `key_of`.
 pub(super) type TopicKey = (Arc<str>, Bytes, Bytes, [bool; 4]);
 /// A range, and a number that is unique in the topic.
-pub(super) type FeedId = (RangeId, u64);
+pub(super) type BufferId = (RangeId, u64);
 
 /// All that equal watches share.
 pub(super) struct Topic {
     pub service: Arc<WatchService>,
     pub keyspace: Arc<str>,
     pub filter: Filter,
-    /// Lets one watch at a time open feeds, so that those that arrive with it can join them.
+    /// Lets one watch at a time open buffers, so that those that arrive with it can join them.
     pub opening: tokio::sync::Semaphore,
-    /// Watches and feeds run on any thread. Events are copied outside the lock.
-    state: Mutex<State>,
+    /// Watches and buffers run on any thread. Events are copied outside the lock.
+    state: Mutex<TopicState>,
 }
 
-/// The feeds and watches of a topic.
+/// The buffers and watches of a topic.
 #[derive(Default)]
-pub(super) struct State {
-    pub feeds: BTreeMap<FeedId, Box<Feed>>,
+pub(super) struct TopicState {
+    pub buffers: BTreeMap<BufferId, Box<EventBuffer>>,
     inboxes: Inboxes,
     last_id: u64,
 }
@@ -65,8 +64,8 @@ struct Inboxes {
 
 #[derive(Default)]
 struct Inbox {
-    /// The feeds to poll, round-robin. It has at most one for each range.
-    queue: VecDeque<FeedId>,
+    /// The buffers to poll, round-robin. It has at most one for each range.
+    queue: VecDeque<BufferId>,
     waker: Option<Waker>,
 }
 
@@ -86,7 +85,7 @@ impl Topic {
     }
 
     /// Applies `change`, and then wakes the watches that it concerns.
-    pub fn with<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+    pub fn with<T>(&self, change: impl FnOnce(&mut TopicState) -> T) -> T {
         let mut state = self.state.lock();
         let result = change(&mut state);
         let woken = std::mem::take(&mut state.inboxes.woken);
@@ -112,70 +111,75 @@ fn key_of(keyspace: &Arc<str>, filter: &Filter) -> TopicKey {
     (keyspace.clone(), interval.start, interval.end, [previous, no_puts, no_deletes, needs_leader])
 }
 
-impl State {
+impl TopicState {
     pub fn add_watch(&mut self) -> u64 {
         self.last_id += 1;
         self.inboxes.by_watch.insert(self.last_id, Inbox::default());
         self.last_id
     }
 
-    /// Removes a watch, and the feeds that only it has read.
+    /// Removes a watch, and the buffers that only it has read.
     pub fn remove_watch(&mut self, watch: u64) {
         self.inboxes.by_watch.remove(&watch);
-        self.feeds.retain(|_, feed| {
-            feed.readers.remove(&watch);
-            !feed.readers.is_empty()
+        self.buffers.retain(|_, buffer| {
+            buffer.readers.remove(&watch);
+            !buffer.readers.is_empty()
         });
     }
 
-    /// Adds a feed with its first reader.
-    pub fn add_feed(&mut self, feed: Feed, watch: u64, reader: Reader) -> FeedId {
+    /// Adds a buffer with its first reader.
+    pub fn add_buffer(&mut self, buffer: EventBuffer, watch: u64, reader: Reader) -> BufferId {
         self.last_id += 1;
-        let id = (feed.part.range, self.last_id);
-        self.feeds.insert(id, Box::new(feed));
+        let id = (buffer.range_span.range, self.last_id);
+        self.buffers.insert(id, Box::new(buffer));
         self.join(id, watch, reader);
         id
     }
 
-    /// Returns the feeds of `part`, the oldest first.
-    pub fn feeds_of(&self, part: Part) -> impl Iterator<Item = (FeedId, &Feed)> {
-        let of_range = self.feeds.range((part.range, 0)..=(part.range, u64::MAX));
-        of_range.filter(move |(_, feed)| feed.part == part).map(|(id, feed)| (*id, &**feed))
+    /// Returns the buffers of `range_span`, the oldest first.
+    pub fn buffers_of(
+        &self,
+        range_span: RangeSpan,
+    ) -> impl Iterator<Item = (BufferId, &EventBuffer)> {
+        let of_range = self.buffers.range((range_span.range, 0)..=(range_span.range, u64::MAX));
+        of_range
+            .filter(move |(_, buffer)| buffer.range_span == range_span)
+            .map(|(id, buffer)| (*id, &**buffer))
     }
 
-    pub fn join(&mut self, id: FeedId, watch: u64, reader: Reader) {
-        let feed = self.feeds.get_mut(&id).expect("the feed was found under the same lock");
+    pub fn join(&mut self, id: BufferId, watch: u64, reader: Reader) {
+        let buffer = self.buffers.get_mut(&id).expect("the feed was found under the same lock");
         let mut reader = Reader { is_queued: false, ..reader };
         self.inboxes.enqueue(id, watch, &mut reader);
-        feed.add(watch, reader);
-        if let Some(progress_owed) = reader.progress_owed {
-            feed.request_progress(progress_owed);
+        buffer.add(watch, reader);
+        if let Some(requested_progress) = reader.requested_progress {
+            buffer.request_progress(requested_progress);
         }
     }
 
-    /// The bytes that one feed may keep for readers that are behind.
+    /// The bytes that one buffer may keep for readers that are behind.
     pub fn log_bytes_max(&self) -> usize {
-        (TOPIC_LOG_BYTES_MAX / self.feeds.len().max(1)).min(FEED_LOG_BYTES_MAX)
+        (TOPIC_LOG_BYTES_MAX / self.buffers.len().max(1)).min(BUFFER_LOG_BYTES_MAX)
     }
 
-    /// Wakes the readers of a feed for which `concerns` returns true.
-    pub fn notify(&mut self, id: FeedId, concerns: fn(&mut Reader) -> bool) {
-        let Some(feed) = self.feeds.get_mut(&id) else { return };
-        for (watch, reader) in &mut feed.readers {
+    /// Wakes the readers of a buffer for which `concerns` returns true.
+    pub fn notify(&mut self, id: BufferId, concerns: fn(&mut Reader) -> bool) {
+        let Some(buffer) = self.buffers.get_mut(&id) else { return };
+        for (watch, reader) in &mut buffer.readers {
             if concerns(reader) {
                 self.inboxes.enqueue(id, *watch, reader);
             }
         }
     }
 
-    /// Replaces a feed by another one of its range, if their logs have met.
-    pub fn merge(&mut self, id: FeedId) -> Option<()> {
-        let (feed, bytes_max) = (self.feeds.get(&id)?, self.log_bytes_max());
+    /// Replaces a buffer by another one of its range, if their logs have met.
+    pub fn merge(&mut self, id: BufferId) -> Option<()> {
+        let (buffer, bytes_max) = (self.buffers.get(&id)?, self.log_bytes_max());
         let (into, _) = self
-            .feeds_of(feed.part)
-            .find(|(other, into)| *other != id && into.can_absorb(feed, bytes_max))?;
-        let feed = self.feeds.remove(&id)?;
-        for (watch, reader) in self.feeds.get_mut(&into)?.absorb(*feed) {
+            .buffers_of(buffer.range_span)
+            .find(|(other, into)| *other != id && into.can_absorb(buffer, bytes_max))?;
+        let buffer = self.buffers.remove(&id)?;
+        for (watch, reader) in self.buffers.get_mut(&into)?.absorb(*buffer) {
             if let Some(inbox) = self.inboxes.by_watch.get_mut(&watch) {
                 inbox.queue.retain(|queued| *queued != id);
             }
@@ -186,24 +190,26 @@ impl State {
 
     /// Requests a progress report for `watch` that reaches at least `point` of `range`.
     pub fn request_progress(&mut self, watch: u64, range: RangeId, point: Point) {
-        for (id, feed) in self.feeds.range_mut((range, 0)..=(range, u64::MAX)) {
-            let Some(reader) = feed.readers.get_mut(&watch) else { continue };
+        for (id, buffer) in self.buffers.range_mut((range, 0)..=(range, u64::MAX)) {
+            let Some(reader) = buffer.readers.get_mut(&watch) else { continue };
             // Repeated requests must not postpone the report.
-            let progress_owed: Revision = *reader.progress_owed.get_or_insert(point.revision);
+            let requested_progress: Revision =
+                *reader.requested_progress.get_or_insert(point.revision);
             self.inboxes.enqueue(*id, watch, reader);
-            if feed.header.revision == point.revision {
-                feed.header.clock_ms = feed.header.clock_ms.max(point.clock_ms);
+            if buffer.header.revision == point.revision {
+                buffer.header.clock_ms = buffer.header.clock_ms.max(point.clock_ms);
             }
-            feed.request_progress(progress_owed);
+            buffer.request_progress(requested_progress);
         }
     }
 
-    /// Queues for `watch` the progress of crowded feeds, which do not report it on their own.
+    /// Queues for `watch` the progress of buffers with many readers, which do not report it on
+    /// their own.
     pub fn collect_progress(&mut self, watch: u64) {
-        for (id, feed) in &mut self.feeds {
-            if feed.is_crowded()
-                && feed.is_healthy()
-                && let Some(reader) = feed.readers.get_mut(&watch)
+        for (id, buffer) in &mut self.buffers {
+            if buffer.has_many_readers()
+                && buffer.is_healthy()
+                && let Some(reader) = buffer.readers.get_mut(&watch)
             {
                 reader.has_report = true;
                 self.inboxes.enqueue(*id, watch, reader);
@@ -212,21 +218,21 @@ impl State {
     }
 
     /// Returns what is next for `watch`. If there is nothing, `waker` is woken when there may be.
-    pub fn read(&mut self, watch: u64, waker: &Waker) -> Option<(Part, Read)> {
+    pub fn read(&mut self, watch: u64, waker: &Waker) -> Option<(RangeSpan, ReadResult)> {
         let inbox = self.inboxes.by_watch.get_mut(&watch)?;
         while let Some(id) = inbox.queue.pop_front() {
-            let Some(feed) = self.feeds.get_mut(&id) else { continue };
-            let Some(read) = feed.read(watch) else {
-                feed.readers.entry(watch).and_modify(|reader| reader.is_queued = false);
+            let Some(buffer) = self.buffers.get_mut(&id) else { continue };
+            let Some(read) = buffer.read(watch) else {
+                buffer.readers.entry(watch).and_modify(|reader| reader.is_queued = false);
                 continue;
             };
-            let part = feed.part;
-            if !matches!(read, Read::Left(..)) {
+            let range_span = buffer.range_span;
+            if !matches!(read, ReadResult::Left(..)) {
                 inbox.queue.push_back(id);
-            } else if feed.readers.is_empty() {
-                self.feeds.remove(&id);
+            } else if buffer.readers.is_empty() {
+                self.buffers.remove(&id);
             }
-            return Some((part, read));
+            return Some((range_span, read));
         }
         inbox.queue.shrink_to(IDLE_QUEUE_MAX);
         inbox.waker = Some(waker.clone());
@@ -235,7 +241,7 @@ impl State {
 }
 
 impl Inboxes {
-    fn enqueue(&mut self, id: FeedId, watch: u64, reader: &mut Reader) {
+    fn enqueue(&mut self, id: BufferId, watch: u64, reader: &mut Reader) {
         if !std::mem::replace(&mut reader.is_queued, true)
             && let Some(inbox) = self.by_watch.get_mut(&watch)
         {

@@ -4,7 +4,7 @@
 //! another thread than the replica, the request and the response each cost a system call, and
 //! usually a context switch. An idle replica also starts a confirmation round at once for the first
 //! read, while the next ones are still being decoded. So a server whose connections have their own
-//! thread *gathers* its reads here, and requests one confirmation for all of them. A *range* is a
+//! thread batches its reads here, and requests one confirmation for all of them. A *range* is a
 //! shard, and a read's *level* is its consistency, such as linearizable.
 //!
 //! Invariants:
@@ -45,13 +45,13 @@ pub(super) type Confirmation = Result<ReadView, ReadError>;
 pub(super) type BatchResult = (Confirmation, StageTimes);
 
 /// Identifies the reads that can share a confirmation: those of one range at one level.
-type Kind = (RangeId, ReadLevel);
+type BatchKey = (RangeId, ReadLevel);
 
-/// The reads that are being gathered, by kind. They wait for a `T`.
-pub(super) struct Gatherings<T>(Mutex<BTreeMap<Kind, Gathered<T>>>);
+/// The open batches of reads, by range and level. The reads wait for a `T`.
+pub(super) struct ReadBatcher<T>(Mutex<BTreeMap<BatchKey, ReadBatch<T>>>);
 
 /// Reads that wait for the same confirmation.
-struct Gathered<T> {
+struct ReadBatch<T> {
     waiting: Vec<oneshot::Sender<T>>,
     /// The earliest of their deadlines.
     deadline: Deadline,
@@ -59,14 +59,14 @@ struct Gathered<T> {
 
 /// The obligation to request the confirmation of a batch. If it is dropped, each read retries
 /// alone.
-struct Gathering<T> {
-    all: Arc<Gatherings<T>>,
-    kind: Kind,
+struct BatchLeader<T> {
+    all: Arc<ReadBatcher<T>>,
+    key: BatchKey,
     /// Whether further reads may join.
     is_open: bool,
 }
 
-impl<T> Gatherings<T> {
+impl<T> ReadBatcher<T> {
     pub(super) fn new() -> Self {
         Self(Mutex::default())
     }
@@ -75,25 +75,25 @@ impl<T> Gatherings<T> {
     /// to request the confirmation. Returns `None` if the batch is full.
     fn join(
         self: &Arc<Self>,
-        kind: Kind,
+        key: BatchKey,
         deadline: Deadline,
-    ) -> Option<(oneshot::Receiver<T>, Option<Gathering<T>>)> {
-        let (waits, receiver) = oneshot::channel();
+    ) -> Option<(oneshot::Receiver<T>, Option<BatchLeader<T>>)> {
+        let (sender, receiver) = oneshot::channel();
         let mut open = self.0.lock();
-        let Some(gathered) = open.get_mut(&kind) else {
-            open.insert(kind, Gathered { waiting: vec![waits], deadline });
-            return Some((receiver, Some(Gathering { all: self.clone(), kind, is_open: true })));
+        let Some(batch) = open.get_mut(&key) else {
+            open.insert(key, ReadBatch { waiting: vec![sender], deadline });
+            return Some((receiver, Some(BatchLeader { all: self.clone(), key, is_open: true })));
         };
-        if gathered.waiting.len() >= READS_MAX {
+        if batch.waiting.len() >= READS_MAX {
             return None;
         }
-        gathered.waiting.push(waits);
-        gathered.deadline = gathered.deadline.min(deadline);
+        batch.waiting.push(sender);
+        batch.deadline = batch.deadline.min(deadline);
         Some((receiver, None))
     }
 }
 
-impl<T: Clone> Gathered<T> {
+impl<T: Clone> ReadBatch<T> {
     /// Sends all reads the result of `confirming`, which is canceled if none is waiting any more.
     async fn respond_with(mut self, confirming: impl Future<Output = T>) {
         tokio::select! {
@@ -105,23 +105,23 @@ impl<T: Clone> Gathered<T> {
 
     /// Returns once all callers have gone.
     async fn abandoned(&mut self) {
-        for waits in &mut self.waiting {
-            waits.closed().await;
+        for sender in &mut self.waiting {
+            sender.closed().await;
         }
     }
 
     fn respond(self, result: &T) {
-        for waits in self.waiting {
+        for sender in self.waiting {
             // The send fails only if the caller has disconnected.
-            let _ = waits.send(result.clone());
+            let _ = sender.send(result.clone());
         }
     }
 }
 
-impl<T> Gathering<T> {
+impl<T> BatchLeader<T> {
     /// Lets other tasks run while that brings further reads. Returns all of them; none can join
     /// any more.
-    async fn complete(mut self) -> Option<Gathered<T>> {
+    async fn complete(mut self) -> Option<ReadBatch<T>> {
         let mut count = self.count();
         for _ in 0..YIELDS_MAX {
             yield_now().await;
@@ -134,74 +134,74 @@ impl<T> Gathering<T> {
     }
 
     fn count(&self) -> usize {
-        self.all.0.lock().get(&self.kind).map_or(0, |gathered| gathered.waiting.len())
+        self.all.0.lock().get(&self.key).map_or(0, |batch| batch.waiting.len())
     }
 
-    fn end(&mut self) -> Option<Gathered<T>> {
+    fn end(&mut self) -> Option<ReadBatch<T>> {
         // Once it has ended, the entry is that of the next reads.
         if !mem::take(&mut self.is_open) {
             return None;
         }
-        let gathered = self.all.0.lock().remove(&self.kind);
-        assert!(gathered.is_some(), "the reads of an open gathering were taken by another one");
-        gathered
+        let batch = self.all.0.lock().remove(&self.key);
+        assert!(batch.is_some(), "the reads of an open gathering were taken by another one");
+        batch
     }
 }
 
-impl<T> Drop for Gathering<T> {
+impl<T> Drop for BatchLeader<T> {
     fn drop(&mut self) {
         self.end();
     }
 }
 
 impl Executor {
-    /// Waits until `replica` has confirmed a read, in a batch if this executor gathers reads.
+    /// Waits until `replica` has confirmed a read, in a batch if this executor batches reads.
     pub(super) async fn await_confirmation(
         &self,
         replica: &Replica,
         request: &ReadRequest,
     ) -> Confirmation {
-        if let Some(gatherings) = self.gatherings.as_ref().filter(|_| can_gather(request))
-            && let Some(permission) = common(gatherings, replica, request).await
+        if let Some(batcher) = self.batcher.as_ref().filter(|_| can_batch(request))
+            && let Some(confirmation) = confirm_in_batch(batcher, replica, request).await
         {
-            return permission;
+            return confirmation;
         }
         replica.read(request).await
     }
 }
 
 /// Whether a read has to wait, for nothing but the confirmation, and has enough time.
-fn can_gather(request: &ReadRequest) -> bool {
+fn can_batch(request: &ReadRequest) -> bool {
     request.level != ReadLevel::Follower
         && request.min_point.is_none()
         && request.deadline.remaining() >= TIME_MIN
 }
 
 /// Returns the result of the read's batch; `None` if the read has to be confirmed alone.
-async fn common(
-    gatherings: &Arc<Gatherings<BatchResult>>,
+async fn confirm_in_batch(
+    batcher: &Arc<ReadBatcher<BatchResult>>,
     replica: &Replica,
     request: &ReadRequest,
 ) -> Option<Confirmation> {
-    let kind = (replica.options().range, request.level);
-    let (receiver, gathering) = gatherings.join(kind, request.deadline)?;
-    if let Some(gathering) = gathering {
+    let key = (replica.options().range, request.level);
+    let (receiver, leader) = batcher.join(key, request.deadline)?;
+    if let Some(leader) = leader {
         // A separate task, because this caller may disconnect while the others wait.
-        spawn(contain(Box::pin(confirm_batch(gathering, replica.clone()))));
+        spawn(contain(Box::pin(confirm_batch(leader, replica.clone()))));
     }
     let wait = stages::wait(Stage::Replication);
-    let (permission, times) = receiver.await.ok()?;
+    let (confirmation, times) = receiver.await.ok()?;
     wait.end_with(times);
-    let is_over = permission.is_ok() || request.deadline.remaining() < ALONE_MIN;
-    is_over.then_some(permission)
+    let is_over = confirmation.is_ok() || request.deadline.remaining() < ALONE_MIN;
+    is_over.then_some(confirmation)
 }
 
-async fn confirm_batch(gathering: Gathering<BatchResult>, replica: Replica) {
-    let (_, level) = gathering.kind;
-    if let Some(gathered) = gathering.complete().await {
-        let request = ReadRequest::new(level, gathered.deadline);
+async fn confirm_batch(leader: BatchLeader<BatchResult>, replica: Replica) {
+    let (_, level) = leader.key;
+    if let Some(batch) = leader.complete().await {
+        let request = ReadRequest::new(level, batch.deadline);
         let mut read = Timed::new(Timeline::begin(None), replica.read(&request));
-        gathered.respond_with(async { ((&mut read).await, read.timeline().times) }).await;
+        batch.respond_with(async { ((&mut read).await, read.timeline().times) }).await;
     }
 }
 
@@ -215,16 +215,16 @@ mod tests {
 
     use super::*;
 
-    const KIND: Kind = (RangeId(1), ReadLevel::Linearizable);
+    const KIND: BatchKey = (RangeId(1), ReadLevel::Linearizable);
 
-    /// Reads at `kind`. The answer is the number of reads that were asked for together.
-    async fn read(all: &Arc<Gatherings<usize>>, kind: Kind) -> usize {
-        let (receiver, gathering) = all.join(kind, Deadline::after(TIME_MIN)).unwrap();
-        if let Some(gathering) = gathering {
+    /// Reads at `key`. The answer is the number of reads that were asked for together.
+    async fn read(all: &Arc<ReadBatcher<usize>>, key: BatchKey) -> usize {
+        let (receiver, leader) = all.join(key, Deadline::after(TIME_MIN)).unwrap();
+        if let Some(leader) = leader {
             spawn(async move {
-                let gathered = gathering.complete().await.unwrap();
-                let count = gathered.waiting.len();
-                gathered.respond(&count);
+                let batch = leader.complete().await.unwrap();
+                let count = batch.waiting.len();
+                batch.respond(&count);
             });
         }
         receiver.await.unwrap()
@@ -232,7 +232,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn reads_of_a_range_that_arrive_together_are_asked_for_once() {
-        let all = Arc::new(Gatherings::new());
+        let all = Arc::new(ReadBatcher::new());
         let late = async {
             yield_now().await;
             read(&all, KIND).await
@@ -247,45 +247,45 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_read_that_arrives_after_the_question_does_not_get_its_answer() {
-        let all = Arc::new(Gatherings::new());
-        let (mut first, gathering) = all.join(KIND, Deadline::after(TIME_MIN)).unwrap();
-        let asked = gathering.unwrap().complete().await.unwrap();
-        let (mut second, gathering) = all.join(KIND, Deadline::after(TIME_MIN)).unwrap();
+        let all = Arc::new(ReadBatcher::new());
+        let (mut first, leader) = all.join(KIND, Deadline::after(TIME_MIN)).unwrap();
+        let asked = leader.unwrap().complete().await.unwrap();
+        let (mut second, leader) = all.join(KIND, Deadline::after(TIME_MIN)).unwrap();
         asked.respond(&1);
         assert_eq!(first.try_recv(), Ok(1));
         assert!(second.try_recv().is_err());
-        gathering.unwrap().complete().await.unwrap().respond(&2);
+        leader.unwrap().complete().await.unwrap().respond(&2);
         assert_eq!(second.try_recv(), Ok(2));
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_earliest_deadline_holds_for_all() {
-        let all = Arc::new(Gatherings::<()>::new());
+        let all = Arc::new(ReadBatcher::<()>::new());
         let [long, short] = [3 * TIME_MIN, 2 * TIME_MIN].map(Deadline::after);
-        let (_, gathering) = all.join(KIND, long).unwrap();
+        let (_, leader) = all.join(KIND, long).unwrap();
         assert!(all.join(KIND, short).unwrap().1.is_none());
         assert!(all.join(KIND, long).unwrap().1.is_none());
-        assert_eq!(gathering.unwrap().complete().await.unwrap().deadline, short);
+        assert_eq!(leader.unwrap().complete().await.unwrap().deadline, short);
     }
 
     #[tokio::test(start_paused = true)]
     async fn who_waits_for_a_question_that_is_never_asked_learns_it() {
-        let all = Arc::new(Gatherings::<()>::new());
-        let (first, gathering) = all.join(KIND, Deadline::after(TIME_MIN)).unwrap();
+        let all = Arc::new(ReadBatcher::<()>::new());
+        let (first, leader) = all.join(KIND, Deadline::after(TIME_MIN)).unwrap();
         let (second, none) = all.join(KIND, Deadline::after(TIME_MIN)).unwrap();
         assert!(none.is_none());
-        drop(gathering);
+        drop(leader);
         assert!(first.await.is_err() && second.await.is_err());
         assert!(all.join(KIND, Deadline::after(TIME_MIN)).unwrap().1.is_some());
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_question_ends_once_all_callers_have_gone() {
-        let all = Arc::new(Gatherings::<()>::new());
-        let (first, gathering) = all.join(KIND, Deadline::after(TIME_MIN)).unwrap();
+        let all = Arc::new(ReadBatcher::<()>::new());
+        let (first, leader) = all.join(KIND, Deadline::after(TIME_MIN)).unwrap();
         let (second, _) = all.join(KIND, Deadline::after(TIME_MIN)).unwrap();
-        let gathered = gathering.unwrap().complete().await.unwrap();
-        let mut asking = pin!(gathered.respond_with(pending()));
+        let batch = leader.unwrap().complete().await.unwrap();
+        let mut asking = pin!(batch.respond_with(pending()));
         drop(first);
         assert!(asking.as_mut().now_or_never().is_none());
         drop(second);
@@ -296,12 +296,12 @@ mod tests {
     fn reads_with_little_time_or_a_point_to_reach_ask_alone() {
         let request = |level, time| ReadRequest::new(level, Deadline::after(time));
         let long = 10 * TIME_MIN;
-        assert!(can_gather(&request(ReadLevel::Linearizable, long)));
-        assert!(can_gather(&request(ReadLevel::Lease, long)));
-        assert!(!can_gather(&request(ReadLevel::Follower, long)));
-        assert!(!can_gather(&request(ReadLevel::Linearizable, TIME_MIN / 2)));
+        assert!(can_batch(&request(ReadLevel::Linearizable, long)));
+        assert!(can_batch(&request(ReadLevel::Lease, long)));
+        assert!(!can_batch(&request(ReadLevel::Follower, long)));
+        assert!(!can_batch(&request(ReadLevel::Linearizable, TIME_MIN / 2)));
         let point = Some((holdfast_model::Revision(7), 0));
         let continues = ReadRequest { min_point: point, ..request(ReadLevel::Lease, long) };
-        assert!(!can_gather(&continues));
+        assert!(!can_batch(&continues));
     }
 }

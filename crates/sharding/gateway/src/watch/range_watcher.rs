@@ -1,18 +1,16 @@
-//! An *arm*: the state of a watch for one range. A range is a shard with its own revisions, so a
-//! watch has one arm for each range that may hold its keys.
+//! [`RangeWatcher`]: follows one range (shard) for a watch. Each range has its own revisions, so a
+//! watch has one watcher for each range that may hold its keys.
 //!
-//! An arm reads a *source*, which is a stream of the range's events from a replica on this node
-//! (local) or on another (remote). It remembers the next revision to deliver. If the source breaks,
-//! the arm opens another one at that revision, so the client sees no gap and no duplicate.
+//! A watcher reads a *source*, which is a stream of the range's events from a replica on this node
+//! or on another. It remembers the next revision to deliver. If the source breaks, the watcher
+//! opens another one at that revision, so the client sees no gap and no duplicate.
 //!
-//! An arm prefers a local voter. It moves to another node while that replica is *stalled* (it
+//! A watcher prefers a local voter. It moves to another node while that replica is *stalled* (it
 //! applies nothing, or waits for its disk) or *distrusted* (its data differs from the others').
 //!
-//! A *part* is a range with its span of the hash ring. If the range splits, the arm is replaced by
-//! one arm for each half, and both continue at the same revision.
-//!
-//! A *resume token* is the position from which a client can continue its watch. A `Header` has the
-//! range and revision of a response, and a `Call` the caller's identity and deadline.
+//! If the range splits, the watcher is replaced by one for each half of its `RangeSpan`, and both
+//! continue at the same revision. A *resume token* is the position from which a client can continue
+//! its watch.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -29,14 +27,14 @@ use holdfast_replica::{HubItem, Replica, ReplicationState, WatchError, WatchFilt
 use holdfast_runtime::{Backoff, Deadline, Interval as Beat, interval};
 use tokio::sync::watch::Receiver;
 
-use super::forwarded::{self, Backlog, Remote};
+use super::forwarded::{self, Backlog, RemoteSource};
 use super::replaced::replaced;
 use super::{WatchService, last_revision};
 use crate::auth::{Access, Identity, Keys, Verb};
 use crate::local::{Leadership, compare_epochs, leader_lost};
 use crate::permissions::AllowedBy;
-use crate::router::Retries;
-use crate::topology::{Locator, Part, Target, not_hosted};
+use crate::router::RetryBackoff;
+use crate::topology::{Locator, RangeSpan, Target, not_hosted};
 use crate::types::{ApiError, Call, Header};
 use crate::watch_budget::WatchCharge;
 
@@ -44,7 +42,7 @@ use crate::watch_budget::WatchCharge;
 /// further attempts follow.
 const REOPEN_MAX: Duration = Duration::from_secs(10);
 /// Time limit for another node to continue the watch of a range that has no leader here.
-const ELSEWHERE_MAX: Duration = Duration::from_secs(1);
+const REMOTE_OPEN_MAX: Duration = Duration::from_secs(1);
 /// Time that a watch waits for the local replica to make progress, if the other replicas have
 /// already compacted the history that the watch needs.
 const HISTORY_WAIT: Duration = Duration::from_secs(5);
@@ -52,12 +50,12 @@ const HISTORY_WAIT: Duration = Duration::from_secs(5);
 const DISK_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time for which a watch stays on a node with an unresponsive disk, after no other node could take
 /// it over.
-const DISK_STAY: Duration = Duration::from_secs(10);
+const STALLED_DISK_RETRY: Duration = Duration::from_secs(10);
 /// Pause before the next attempt to open a source that could not be opened for [`REOPEN_MAX`].
 const BROKEN_PAUSE: Duration = Duration::from_millis(200);
 /// Delays before reopening a source that has delivered nothing since it was last opened. The
 /// longest delay plus [`REOPEN_MAX`] stays below [`LEADERLESS_REPEAT_MAX`].
-const FRUITLESS_BACKOFF: Backoff =
+const REOPEN_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(50), Duration::from_secs(4)).immediate_first();
 /// Maximum interval between the reports that a range has no leader.
 pub(super) const LEADERLESS_REPEAT_MAX: Duration = Duration::from_secs(15);
@@ -68,8 +66,11 @@ pub(super) const PROGRESS_EVERY: Duration = Duration::from_secs(60);
 pub(super) const BATCH_REVISIONS_MAX: usize = 100;
 /// Bytes of events at which such a batch is full.
 pub(super) const BATCH_BYTES: usize = 256 * 1024;
-/// Memory of an arm with its stream and a source at a replica of this node.
-pub(super) const ARM_BYTES: usize = 2_816;
+/// Memory of a watcher with its stream and a source at a replica of this node.
+pub(super) const WATCHER_BYTES: usize = 2_816;
+
+/// Changes whenever the client requests a progress report; `None` if it cannot request any.
+pub(super) type ProgressRequests = Option<Receiver<u64>>;
 
 /// Selects the changes that a watch delivers.
 #[derive(Clone, Debug)]
@@ -99,25 +100,25 @@ impl Filter {
 }
 
 /// An item from one range.
-pub(super) enum ArmItem {
+pub(super) enum RangeItem {
     /// Whole revisions, in order; the header's revision is the last one's.
     Events { header: Header, revisions: Vec<kv::RevisionEvents> },
     /// Everything up to the header's revision has been delivered.
     Progress { header: Header },
     /// Progress that is not sent to the client. It only advances the token of the next response.
-    Passed { header: Header },
+    SilentProgress { header: Header },
     /// The range has no known leader. This is repeated until it has one, and is not fatal.
     Leaderless { range: RangeId, error: ApiError },
-    /// The range has split, and the items of these parts follow.
-    Divided { range: RangeId, halves: Vec<Part> },
+    /// The range has split, and the items of these halves follow.
+    Split { range: RangeId, halves: Vec<RangeSpan> },
     /// The range cannot be followed any further. Always the last item.
     Failed(ApiError),
 }
 
 /// The source of a range's events.
 pub(super) enum Source {
-    Local(Box<Local>),
-    Remote(Remote),
+    Local(Box<LocalSource>),
+    Remote(RemoteSource),
     /// The source broke and could not be opened again yet.
     Broken,
     /// No source has been opened yet, as for the halves of a range that has split.
@@ -128,19 +129,19 @@ pub(super) enum Source {
 }
 
 /// One range of a watch.
-pub(super) struct Arm {
+pub(super) struct RangeWatcher {
     service: Arc<WatchService>,
     call: Call,
     keyspace: Arc<str>,
     /// The range and its span, in the keyspace that had that name when the watch began.
-    part: Part,
+    range_span: RangeSpan,
     filter: Filter,
     /// First revision that was not delivered.
     next: Revision,
     source: Source,
     /// Whether the cluster's users or the keyspace's own (etcd) users authorized the watch when it
     /// began. A reopened source only knows which of them apply now.
-    began_under: AllowedBy,
+    authorized_by: AllowedBy,
     /// Whether the source is not the first one.
     is_reopened: bool,
     /// Whether another node has to be tried, because this one knows no leader or waits for its
@@ -148,48 +149,57 @@ pub(super) struct Arm {
     needs_other_node: bool,
     /// Deadline for the local replica to make progress. It is set once another node could not take
     /// over, because that node has compacted events that the watch has not delivered.
-    left_behind: Option<Deadline>,
+    catch_up_deadline: Option<Deadline>,
     /// The delay before the source is reopened, which each item resets. Without it, a replica that
     /// can open a watch but cannot read its history would be retried in a busy loop.
     backoff: Backoff,
-    /// The arm's share of the node's memory budget for watches.
+    /// The watcher's share of the node's memory budget for watches.
     _charge: WatchCharge,
 }
 
-impl Arm {
-    /// Opens the watch of `part`, at a replica of this node or through another node.
+impl RangeWatcher {
+    /// Opens the watch of `range_span`, at a replica of this node or through another node.
     pub async fn open(
         service: &Arc<WatchService>,
         call: &Call,
         keyspace: &Arc<str>,
-        part: Part,
+        range_span: RangeSpan,
         from: Option<Revision>,
         filter: &Filter,
     ) -> Result<(Self, Header), ApiError> {
-        let opened = open_source(service, call, keyspace, part, from, filter).await?;
+        let opened = open_source(service, call, keyspace, range_span, from, filter).await?;
         let (source, next, header) = opened;
-        let began_under = match &source {
+        let authorized_by = match &source {
             Source::Local(local) => local.allowed_by,
             // Other nodes do not report this. If the caller has an auth token, that identifies
             // whose user it is.
             _ if call.identity.token().is_none()
                 && service.authorizer.roles.are_enabled()
-                && permit(service, call, keyspace, filter).is_ok() =>
+                && authorize_watch(service, call, keyspace, filter).is_ok() =>
             {
                 AllowedBy::Cluster
             }
             _ => AllowedBy::Keyspace,
         };
-        let arm = Self::unopened(service, call, keyspace, part.begun(), next, filter, false);
-        Ok((Self { source, began_under, is_reopened: false, ..arm }, header))
+        let watcher = Self::unopened(
+            service,
+            call,
+            keyspace,
+            range_span.after_first_response(),
+            next,
+            filter,
+            false,
+        );
+        Ok((Self { source, authorized_by, is_reopened: false, ..watcher }, header))
     }
 
-    /// Returns an arm that continues a watch at `next`, and opens its source when it is first read.
+    /// Returns a watcher that continues a watch at `next`, and opens its source when it is first
+    /// read.
     pub fn unopened(
         service: &Arc<WatchService>,
         call: &Call,
         keyspace: &Arc<str>,
-        part: Part,
+        range_span: RangeSpan,
         next: Revision,
         filter: &Filter,
         is_child: bool,
@@ -198,16 +208,16 @@ impl Arm {
             service: service.clone(),
             call: call.clone(),
             keyspace: keyspace.clone(),
-            part,
+            range_span,
             filter: filter.clone(),
             next,
             source: Source::Unopened { is_child },
-            began_under: AllowedBy::Cluster,
+            authorized_by: AllowedBy::Cluster,
             is_reopened: true,
             needs_other_node: false,
-            left_behind: None,
-            backoff: FRUITLESS_BACKOFF,
-            _charge: service.budget.charge_anyway(ARM_BYTES),
+            catch_up_deadline: None,
+            backoff: REOPEN_BACKOFF,
+            _charge: service.budget.charge_anyway(WATCHER_BYTES),
         }
     }
 
@@ -232,8 +242,8 @@ impl Arm {
     }
 
     /// The range that it follows, and its span.
-    pub fn part(&self) -> Part {
-        self.part
+    pub fn range_span(&self) -> RangeSpan {
+        self.range_span
     }
 
     /// The revision up to which nothing is left to deliver.
@@ -241,29 +251,34 @@ impl Arm {
         Revision(self.next.0.saturating_sub(1))
     }
 
-    /// Streams the items of `arms`, and of the halves that they split into.
-    pub fn items(arms: Vec<Self>, progress: &Option<Receiver<u64>>) -> BoxStream<'static, ArmItem> {
-        match <[Self; 1]>::try_from(arms) {
+    /// Streams the items of `watchers`, and of the halves that they split into.
+    pub fn items(
+        watchers: Vec<Self>,
+        progress: &ProgressRequests,
+    ) -> BoxStream<'static, RangeItem> {
+        match <[Self; 1]>::try_from(watchers) {
             Ok([only]) => only.into_items(progress.clone()),
-            Err(arms) => {
-                let items = arms.into_iter().map(|arm| arm.into_items(progress.clone()));
+            Err(watchers) => {
+                let items =
+                    watchers.into_iter().map(|watcher| watcher.into_items(progress.clone()));
                 stream::select_all(items).boxed()
             }
         }
     }
 
-    fn into_items(self, progress: Option<Receiver<u64>>) -> BoxStream<'static, ArmItem> {
+    fn into_items(self, progress: ProgressRequests) -> BoxStream<'static, RangeItem> {
         // Boxed, because the state is moved several times for each item. The halves get the unread
         // receiver, so that they report progress if it was ever requested for the range.
         let state = Box::new((self, progress.clone(), progress, interval(PROGRESS_EVERY)));
         let own = stream::unfold(state, |mut state| async move {
-            let (arm, progress, unread, beat) = &mut *state;
-            let item = arm.next(progress, beat).await;
+            let (watcher, progress, unread, progress_timer) = &mut *state;
+            let item = watcher.next(progress, progress_timer).await;
             let rest = match &item {
-                ArmItem::Divided { halves, .. } => {
-                    Some(Self::items(halves.iter().map(|part| arm.half(*part)).collect(), unread))
-                }
-                ArmItem::Failed(_) => Some(stream::empty().boxed()),
+                RangeItem::Split { halves, .. } => Some(Self::items(
+                    halves.iter().map(|range_span| watcher.half(*range_span)).collect(),
+                    unread,
+                )),
+                RangeItem::Failed(_) => Some(stream::empty().boxed()),
                 _ => None,
             };
             Some(((item, rest), state))
@@ -282,44 +297,44 @@ impl Arm {
     }
 
     /// Returns the next item. The rare steps are in boxes, so that this future stays small.
-    pub async fn next(&mut self, progress: &mut Option<Receiver<u64>>, beat: &mut Beat) -> ArmItem {
+    pub async fn next(&mut self, progress: &mut ProgressRequests, timer: &mut Beat) -> RangeItem {
+        let range = self.range_span.range;
         loop {
             self.return_to_local();
             if std::mem::take(&mut self.needs_other_node) {
                 if let Err(error) = Box::pin(self.try_other_node()).await {
-                    return ArmItem::Failed(error);
+                    return RangeItem::Failed(error);
                 }
                 let is_here = matches!(self.source, Source::Local(_));
                 if is_here && self.filter.needs_leader && self.is_stalled() {
                     // This was not reported earlier, since another node might have taken over.
-                    let range = self.part.range;
-                    return ArmItem::Leaderless { range, error: leader_lost(range) };
+                    return RangeItem::Leaderless { range, error: leader_lost(range) };
                 }
             }
             let found = match &mut self.source {
-                Source::Local(local) => local.next(&self.service, progress, beat).await,
+                Source::Local(local) => local.next(&self.service, progress, timer).await,
                 Source::Remote(remote) => tokio::select! {
                     biased;
                     () = progress_requested(progress), if remote.backlog == Backlog::Unknown => {
                         // After a failure, the present source continues until the next request.
-                        let _ = Box::pin(self.open_elsewhere()).await;
+                        let _ = Box::pin(self.switch_to_remote()).await;
                         continue;
                     }
                     found = remote.next() => found,
                 },
                 Source::Broken => {
                     holdfast_runtime::sleep(BROKEN_PAUSE).await;
-                    Err(not_hosted(self.part.range))
+                    Err(not_hosted(range))
                 }
-                Source::Unopened { .. } => Err(not_hosted(self.part.range)),
+                Source::Unopened { .. } => Err(not_hosted(range)),
             };
             match found {
                 Ok(item) => {
-                    return self.refusal().map_or_else(|| self.advance(item), ArmItem::Failed);
+                    return self.refusal().map_or_else(|| self.advance(item), RangeItem::Failed);
                 }
                 // This node does not know the access rules, so the client must resume on another.
                 Err(error) if self.service.authorizer.known_rules(&self.call.identity).is_err() => {
-                    return ArmItem::Failed(error);
+                    return RangeItem::Failed(error);
                 }
                 // The source waits for the disk. If no other node is reachable, this one continues.
                 Err(ApiError::NotReady(_)) if matches!(self.source, Source::Local(_)) => {
@@ -331,74 +346,74 @@ impl Arm {
                     // unless that voter is stalled.
                     let needs_leader = self.filter.needs_leader;
                     let is_stalled = self.is_stalled();
-                    let is_voter = self.service.topology.voter(self.part.range).is_some();
+                    let is_voter = self.service.topology.local_voter(range).is_some();
                     self.needs_other_node = needs_leader || is_stalled || !is_voter;
                     if needs_leader && !is_stalled {
-                        return ArmItem::Leaderless { range: self.part.range, error };
+                        return RangeItem::Leaderless { range, error };
                     }
                 }
                 Err(error) if error.is_elsewhere() && !self.call.direct => {
-                    let error = self.service.router.note_refusal(self.part.range, error);
+                    let error = self.service.router.learn_from_error(range, error);
                     // Broken sources have their own pause, and a split needs none.
                     let is_open = matches!(self.source, Source::Local(_) | Source::Remote(_));
                     if is_open && self.halves(&error).is_none() {
                         self.backoff.sleep().await;
                     }
                     if let Err(error) = Box::pin(self.reopen()).await {
-                        return self.not_reopened(error);
+                        return self.reopen_failure_item(error);
                     }
                 }
-                Err(error) => return ArmItem::Failed(error),
+                Err(error) => return RangeItem::Failed(error),
             }
         }
     }
 
     /// Returns the item that reports why no source could be opened again.
-    fn not_reopened(&mut self, error: ApiError) -> ArmItem {
+    fn reopen_failure_item(&mut self, error: ApiError) -> RangeItem {
         if let Some(halves) = self.halves(&error) {
-            return ArmItem::Divided { range: self.part.range, halves };
+            return RangeItem::Split { range: self.range_span.range, halves };
         }
         match error {
             // The auth token was valid when the watch began. The client gets a new one when it
             // reopens the watch. Continuing here would lose the events of this range.
             error if error.is_unauthenticated() => {
                 let why = "cannot resume the watch: its token has expired";
-                ArmItem::Failed(ApiError::NotHere(why.into()))
+                RangeItem::Failed(ApiError::NotHere(why.into()))
             }
-            ApiError::Suspended => ArmItem::Failed(error),
+            ApiError::Suspended => RangeItem::Failed(error),
             // A node that is stopping opens no source any more. Another host may have the memory.
             error
                 if (error.is_elsewhere() || matches!(error, ApiError::Overloaded { .. }))
                     && self.is_serving() =>
             {
                 self.source = Source::Broken;
-                ArmItem::Leaderless { range: self.part.range, error }
+                RangeItem::Leaderless { range: self.range_span.range, error }
             }
-            error => ArmItem::Failed(error),
+            error => RangeItem::Failed(error),
         }
     }
 
-    /// Returns the parts that replace this one, if `error` reports a split that the routes have.
-    fn halves(&self, error: &ApiError) -> Option<Vec<Part>> {
-        self.service.topology.divide(&self.keyspace, self.part, error)
+    /// Returns the ranges that replace this one, if `error` reports a split that the routes have.
+    fn halves(&self, error: &ApiError) -> Option<Vec<RangeSpan>> {
+        self.service.topology.divide(&self.keyspace, self.range_span, error)
     }
 
-    /// Returns an arm that continues in `part` where this one has stopped. The history of a child
-    /// includes that of its parent.
-    fn half(&self, part: Part) -> Self {
+    /// Returns a watcher that continues in `range_span` where this one has stopped. The history of
+    /// a child includes that of its parent.
+    fn half(&self, range_span: RangeSpan) -> Self {
         let Self { service, call, keyspace, filter, .. } = self;
-        let is_child = part.range != self.part.range;
-        let half = Self::unopened(service, call, keyspace, part, self.next, filter, is_child);
-        Self { began_under: self.began_under, ..half }
+        let is_child = range_span.range != self.range_span.range;
+        let half = Self::unopened(service, call, keyspace, range_span, self.next, filter, is_child);
+        Self { authorized_by: self.authorized_by, ..half }
     }
 
     /// Returns an error if the cluster's access rules authorized this watch and no longer do. A
     /// reopened source does not check them if the keyspace now has its own user of the same name.
     fn refusal(&self) -> Option<ApiError> {
-        if !self.is_reopened || self.began_under == AllowedBy::Keyspace {
+        if !self.is_reopened || self.authorized_by == AllowedBy::Keyspace {
             return None;
         }
-        let permitted = permit(&self.service, &self.call, &self.keyspace, &self.filter);
+        let permitted = authorize_watch(&self.service, &self.call, &self.keyspace, &self.filter);
         permitted.err().filter(ApiError::is_about_caller)
     }
 
@@ -408,7 +423,10 @@ impl Arm {
 
     /// Whether this node has a voter of the range, and that voter is stalled.
     fn is_stalled(&self) -> bool {
-        self.service.topology.voter(self.part.range).is_some_and(|replica| is_stalled(&replica))
+        self.service
+            .topology
+            .local_voter(self.range_span.range)
+            .is_some_and(|replica| is_stalled(&replica))
     }
 
     /// Continues at another node that hosts the range, if one can be reached. If that node knows no
@@ -421,11 +439,11 @@ impl Arm {
         if self.call.direct {
             return Ok(());
         }
-        self.note_quiet();
-        if let Err(error @ ApiError::Compacted { .. }) = self.open_elsewhere().await {
+        self.skip_eventless_revisions();
+        if let Err(error @ ApiError::Compacted { .. }) = self.switch_to_remote().await {
             let wait = || Deadline::after(HISTORY_WAIT);
-            let is_over = self.left_behind.get_or_insert_with(wait).has_passed();
-            if is_over || self.service.topology.voter(self.part.range).is_none() {
+            let is_over = self.catch_up_deadline.get_or_insert_with(wait).has_passed();
+            if is_over || self.service.topology.local_voter(self.range_span.range).is_none() {
                 return Err(error);
             }
         }
@@ -433,10 +451,10 @@ impl Arm {
     }
 
     /// Makes one attempt to replace the source by one at another node.
-    async fn open_elsewhere(&mut self) -> Result<(), ApiError> {
+    async fn switch_to_remote(&mut self) -> Result<(), ApiError> {
         let target = self.target()?;
         let node = self.service.router.any_host(&target)?;
-        let call = Call { deadline: Deadline::after(ELSEWHERE_MAX), ..self.call.clone() };
+        let call = Call { deadline: Deadline::after(REMOTE_OPEN_MAX), ..self.call.clone() };
         let (service, from) = (&self.service, Some(self.next));
         let (remote, _) =
             forwarded::open(service, &call, node, &target, from, &self.filter).await?;
@@ -444,9 +462,11 @@ impl Arm {
         Ok(())
     }
 
-    /// Looks up the range, and the epoch at which it has the span of this arm.
+    /// Looks up the range, and the epoch at which it has the span of this watcher.
     fn target(&self) -> Result<Target, ApiError> {
-        self.service.topology.resolve(Locator::Part { keyspace: &self.keyspace, part: self.part })
+        self.service
+            .topology
+            .resolve(Locator::RangeSpan { keyspace: &self.keyspace, range_span: self.range_span })
     }
 
     /// Switches back to the local replica if it is a current voter and the disk is responding.
@@ -455,29 +475,31 @@ impl Arm {
         if !self.is_remote() || self.service.topology.local.is_disk_silent() {
             return;
         }
-        let local = self.service.topology.voter(self.part.range);
+        let local = self.service.topology.local_voter(self.range_span.range);
         let local =
             local.filter(|replica| replica.replication_state() == ReplicationState::Current);
         let Some(replica) = local else { return };
-        let Ok(Target { planned, .. }) = self.target() else { return };
+        let Ok(Target { expected_epoch, .. }) = self.target() else { return };
         let who = &self.call.identity;
         let from = Some(self.next);
         // If the watch is rejected here, for example because its auth token has expired, the other
         // node continues to serve it.
-        if let Ok(local) = Local::open(&self.service, replica, planned, who, from, &self.filter) {
+        if let Ok(local) =
+            LocalSource::open(&self.service, replica, expected_epoch, who, from, &self.filter)
+        {
             self.continue_with(Source::Local(Box::new(local)));
         }
     }
 
     /// Records the revision that an item has brought the watch to. A watch can begin after the
-    /// newest revision that its source has applied, because this node has already shown its clients
-    /// a newer one. Until the source has caught up, progress is reported at the beginning of the
-    /// watch, never before it.
-    fn advance(&mut self, mut item: ArmItem) -> ArmItem {
-        self.backoff = FRUITLESS_BACKOFF;
-        if let ArmItem::Events { header, .. } | ArmItem::Progress { header } = &mut item {
+    /// newest revision that its source has applied, because this node has already returned a newer
+    /// one to its clients. Until the source has caught up, progress is reported at the beginning of
+    /// the watch, never before it.
+    fn advance(&mut self, mut item: RangeItem) -> RangeItem {
+        self.backoff = REOPEN_BACKOFF;
+        if let RangeItem::Events { header, .. } | RangeItem::Progress { header } = &mut item {
             if header.revision > self.delivered() {
-                self.left_behind = None;
+                self.catch_up_deadline = None;
             }
             header.revision = header.revision.max(self.delivered());
             self.next = Revision(header.revision.0 + 1);
@@ -488,11 +510,11 @@ impl Arm {
     /// Counts as delivered what this node's replica has applied without an event for the watch.
     /// Otherwise a quiet watch would continue with history that it does not need, and that others
     /// may have compacted.
-    fn note_quiet(&mut self) {
+    fn skip_eventless_revisions(&mut self) {
         let Source::Local(local) = &self.source else { return };
         let next = local.resume();
         if next > self.next && !local.is_distrusted() {
-            (self.next, self.left_behind) = (next, None);
+            (self.next, self.catch_up_deadline) = (next, None);
         }
     }
 
@@ -501,19 +523,19 @@ impl Arm {
     }
 
     async fn reopen(&mut self) -> Result<(), ApiError> {
-        self.note_quiet();
+        self.skip_eventless_revisions();
         self.call.deadline = Deadline::after(REOPEN_MAX);
         let is_child = matches!(self.source, Source::Unopened { is_child: true });
-        // Seeded bug, enabled only by tests: the upper half does not continue at the arm's
+        // Seeded bug, enabled only by tests: the upper half does not continue at the watcher's
         // revision.
         let from = (!(is_child && defect!(CHILD_FROM_SPLIT))).then_some(self.next);
         let keyspace = &self.keyspace;
-        let part = self.part;
+        let range_span = self.range_span;
         let (service, call) = (&*self.service, &self.call);
         let opened = tokio::select! {
             biased;
-            error = replaced(service, keyspace, part.keyspace, call.deadline) => Err(error),
-            opened = open_source(service, call, keyspace, part, from, &self.filter) => opened,
+            error = replaced(service, keyspace, range_span.keyspace, call.deadline) => Err(error),
+            opened = open_source(service, call, keyspace, range_span, from, &self.filter) => opened,
         };
         self.continue_with(opened?.0);
         Ok(())
@@ -521,14 +543,14 @@ impl Arm {
 }
 
 /// Authorizes a watch by the cluster's access rules alone, ignoring the keyspace's own users.
-pub(super) fn permit(
+pub(super) fn authorize_watch(
     service: &WatchService,
     call: &Call,
     keyspace: &str,
     filter: &Filter,
 ) -> Result<(), ApiError> {
     let keys = Keys::Interval { start: &filter.interval.start, end: &filter.interval.end };
-    service.authorizer.permit(&call.identity, Access::In { keyspace, verb: Verb::Watch, keys })
+    service.authorizer.authorize(&call.identity, Access::In { keyspace, verb: Verb::Watch, keys })
 }
 
 /// Whether a voter has stopped applying entries, or waits for its disk.
@@ -539,30 +561,30 @@ pub(super) fn is_stalled(replica: &Replica) -> bool {
 /// Opens a source at any node that may host the range, retrying until the request's deadline.
 ///
 /// # Errors
-/// [`ApiError::Split`] at once if the routes have the halves of `part`.
+/// [`ApiError::Split`] at once if the routes have the halves of `range_span`.
 async fn open_source(
     service: &WatchService,
     call: &Call,
     keyspace: &str,
-    part: Part,
+    range_span: RangeSpan,
     from: Option<Revision>,
     filter: &Filter,
 ) -> Result<(Source, Revision, Header), ApiError> {
-    let mut retries = Retries::new(call.deadline);
+    let mut retries = RetryBackoff::new(call.deadline);
     loop {
-        let error = match open_once(service, call, keyspace, part, from, filter).await {
+        let error = match open_once(service, call, keyspace, range_span, from, filter).await {
             Ok(opened) if from.is_some() => return Ok(opened),
             // After a split, "now" may be a revision that only the lower half has reached.
-            Ok(opened) => match service.topology.map.routes.newest_epoch(part.range) {
+            Ok(opened) => match service.topology.map.routes.newest_epoch(range_span.range) {
                 epoch if epoch > opened.2.epoch && epoch.0 > 1 => ApiError::Split { epoch },
                 _ => return Ok(opened),
             },
-            Err(error) => service.router.note_refusal(part.range, error),
+            Err(error) => service.router.learn_from_error(range_span.range, error),
         };
-        if service.topology.divide(keyspace, part, &error).is_some() {
+        if service.topology.divide(keyspace, range_span, &error).is_some() {
             return Err(error);
         }
-        service.router.again(call, &mut retries, error).await?;
+        service.router.back_off_or_fail(call, &mut retries, error).await?;
     }
 }
 
@@ -570,34 +592,39 @@ async fn open_once(
     service: &WatchService,
     call: &Call,
     keyspace: &str,
-    part: Part,
+    range_span: RangeSpan,
     from: Option<Revision>,
     filter: &Filter,
 ) -> Result<(Source, Revision, Header), ApiError> {
-    let range = part.range;
-    let target = &service.topology.resolve(Locator::Part { keyspace, part }).map_err(|error| {
-        // The range had that name when the watch was requested, so it has been replaced since.
-        let map = service.topology.routes();
-        let is_renamed = !map.keyspace(keyspace).is_ok_and(|named| named.id == part.keyspace);
-        let is_replaced = is_renamed && map.keyspace_of_range(range).is_some();
-        if is_replaced { ApiError::Suspended } else { error }
-    })?;
+    let range = range_span.range;
+    let target = &service.topology.resolve(Locator::RangeSpan { keyspace, range_span }).map_err(
+        |error| {
+            // The range had that name when the watch was requested, so it has been replaced since.
+            let map = service.topology.routes();
+            let is_renamed =
+                !map.keyspace(keyspace).is_ok_and(|named| named.id == range_span.keyspace);
+            let is_replaced = is_renamed && map.keyspace_of_range(range).is_some();
+            if is_replaced { ApiError::Suspended } else { error }
+        },
+    )?;
     let host = if call.direct { None } else { service.router.any_host(target).ok() };
-    let voter = service.topology.voter(range);
+    let voter = service.topology.local_voter(range);
     // The newest revision of a stalled replica may be far behind that of the others.
     if let (None, Some(node), true) = (from, host, voter.as_ref().is_some_and(is_stalled)) {
-        let deadline = call.deadline.min(Deadline::after(ELSEWHERE_MAX));
+        let deadline = call.deadline.min(Deadline::after(REMOTE_OPEN_MAX));
         let call = Call { deadline, ..call.clone() };
-        if let Ok(opened) = open_there(service, &call, node, target, from, filter).await {
+        if let Ok(opened) = open_remote(service, &call, node, target, from, filter).await {
             return Ok(opened);
         }
     }
     let refusal = match voter {
-        Some(replica) => match open_here(service, call, replica, target.planned, from, filter) {
-            // It may not know the range's configuration yet, for example, while others do.
-            Err(error) if error.is_elsewhere() && !error.is_split() => error,
-            opened => return opened,
-        },
+        Some(replica) => {
+            match open_local(service, call, replica, target.expected_epoch, from, filter) {
+                // It may not know the range's configuration yet, for example, while others do.
+                Err(error) if error.is_elsewhere() && !error.is_split() => error,
+                opened => return opened,
+            }
+        }
         None => not_hosted(range),
     };
     let Some(mut node) = host else { return Err(refusal) };
@@ -605,7 +632,7 @@ async fn open_once(
     let mut others = service.router.other_hosts(target);
     others.retain(|other| *other != node);
     loop {
-        match open_there(service, call, node, target, from, filter).await {
+        match open_remote(service, call, node, target, from, filter).await {
             Err(ApiError::Overloaded { what, retry_after }) => {
                 let what = format!("node {}, which hosts range {}: {what}", node.0, range.0);
                 node = others.pop().ok_or(ApiError::Overloaded { what, retry_after })?;
@@ -616,7 +643,7 @@ async fn open_once(
 }
 
 /// Opens a source at another node.
-async fn open_there(
+async fn open_remote(
     service: &WatchService,
     call: &Call,
     node: NodeId,
@@ -630,7 +657,7 @@ async fn open_there(
     // may be behind that. The order of these reads matters: a revision that the local replica has
     // reached is dropped from the seen revisions, and returns to them only when the replica leaves.
     let seen = service.router.seen_revision(range);
-    let here = service.topology.voter(range).map(|replica| replica.reader().point().revision);
+    let here = service.topology.local_voter(range).map(|replica| replica.reader().point().revision);
     let shown = seen.max(here.unwrap_or_else(|| service.router.seen_revision(range)));
     let (remote, header) = match from {
         None if opened.1.revision < shown => {
@@ -643,19 +670,19 @@ async fn open_there(
 }
 
 /// Opens a source at a replica of this node.
-pub(super) fn open_here(
+pub(super) fn open_local(
     service: &WatchService,
     call: &Call,
     replica: Replica,
-    planned: RangeEpoch,
+    expected_epoch: RangeEpoch,
     from: Option<Revision>,
     filter: &Filter,
 ) -> Result<(Source, Revision, Header), ApiError> {
-    // "Now" is after everything that this node has shown its clients.
+    // "Now" is after everything that the clients of this node have seen.
     let seen = service.router.seen_revision(replica.options().range);
     let is_ahead = seen > replica.reader().point().revision;
     let from = from.or_else(|| is_ahead.then_some(Revision(seen.0 + 1)));
-    let local = Local::open(service, replica, planned, &call.identity, from, filter)?;
+    let local = LocalSource::open(service, replica, expected_epoch, &call.identity, from, filter)?;
     let next = local.resume();
     let header = local.header(service, Revision(next.0.saturating_sub(1)));
     Ok((Source::Local(Box::new(local)), next, header))
@@ -681,7 +708,7 @@ fn watch_error(range: RangeId, error: WatchError) -> ApiError {
 }
 
 /// A source at a replica of this node.
-pub(super) struct Local {
+pub(super) struct LocalSource {
     replica: Replica,
     who: Identity,
     interval: Interval,
@@ -691,19 +718,19 @@ pub(super) struct Local {
     /// Signals changes to the permissions of the cluster's users.
     roles: Receiver<u64>,
     /// The time until which it waits for the local disk, even if that is unresponsive.
-    stays: Option<Deadline>,
+    stay_until: Option<Deadline>,
     /// An item that was taken from the stream while batching events, and is returned next.
-    held: Option<HubItem>,
+    peeked: Option<HubItem>,
     /// Whether an item was dropped because the replica is distrusted.
-    has_dropped: bool,
+    has_dropped_item: bool,
 }
 
-impl Local {
-    /// Opens a watch on `replica` for `who`, at the epoch `planned` unless that is 0.
+impl LocalSource {
+    /// Opens a watch on `replica` for `who`, at the epoch `expected_epoch` unless that is 0.
     pub fn open(
         service: &WatchService,
         replica: Replica,
-        planned: RangeEpoch,
+        expected_epoch: RangeEpoch,
         who: &Identity,
         from: Option<Revision>,
         filter: &Filter,
@@ -713,10 +740,10 @@ impl Local {
         let opened = replica.watch(filter.of_replica(from));
         let stream = opened.map_err(|error| watch_error(replica.options().range, error))?;
         // The stream keeps the epoch at which it was registered, and ends at the next one.
-        compare_epochs(replica.options().range, stream.epoch(), planned)?;
+        compare_epochs(replica.options().range, stream.epoch(), expected_epoch)?;
         let (leadership, who, interval) =
             (Leadership::of(&replica), who.clone(), filter.interval.clone());
-        let (stays, held) = (None, None);
+        let (stay_until, peeked) = (None, None);
         Ok(Self {
             replica,
             who,
@@ -725,9 +752,9 @@ impl Local {
             stream,
             leadership,
             roles,
-            stays,
-            held,
-            has_dropped: false,
+            stay_until,
+            peeked,
+            has_dropped_item: false,
         })
     }
 
@@ -739,7 +766,7 @@ impl Local {
     /// Whether the replica's content is known to differ, so that neither its events nor its
     /// progress count.
     pub fn is_distrusted(&self) -> bool {
-        self.has_dropped || self.replica.is_distrusted()
+        self.has_dropped_item || self.replica.is_distrusted()
     }
 
     /// Requests an item of progress, which follows all events up to now.
@@ -755,35 +782,35 @@ impl Local {
     }
 
     /// Returns the next item, batched with the events that are ready after it. Requests progress
-    /// from the replica when `beat` ticks without an item, and when `progress` changes. Fails once
-    /// the caller loses its permission, or the replica is distrusted.
+    /// from the replica when `progress_timer` ticks without an item, and when `progress` changes.
+    /// Fails once the caller loses its permission, or the replica is distrusted.
     pub async fn next(
         &mut self,
         service: &WatchService,
-        progress: &mut Option<Receiver<u64>>,
-        beat: &mut Beat,
-    ) -> Result<ArmItem, ApiError> {
-        let found = match self.held.take() {
+        progress: &mut ProgressRequests,
+        progress_timer: &mut Beat,
+    ) -> Result<RangeItem, ApiError> {
+        let found = match self.peeked.take() {
             Some(found) => Ok(Some(found)),
-            None => self.wait(service, progress, beat).await,
+            None => self.wait(service, progress, progress_timer).await,
         };
         if self.is_distrusted() {
-            self.has_dropped = true;
+            self.has_dropped_item = true;
             let range = self.replica.options().range.0;
             let why = format!("this node's replica of range {range} has diverged from the others");
             return Err(ApiError::NotHere(why));
         }
         let found = found?;
-        beat.reset();
+        progress_timer.reset();
         match found {
             Some(HubItem::Events(events)) => {
                 let revisions = self.batch(events);
                 let header = self.header(service, last_revision(&revisions));
-                Ok(ArmItem::Events { header, revisions })
+                Ok(RangeItem::Events { header, revisions })
             }
             Some(HubItem::Progress(point)) => {
                 let header = self.header(service, point.revision);
-                Ok(ArmItem::Progress { header: Header { clock_ms: point.clock_ms, ..header } })
+                Ok(RangeItem::Progress { header: Header { clock_ms: point.clock_ms, ..header } })
             }
             Some(HubItem::Canceled { reason, .. }) => {
                 Err(watch_error(self.replica.options().range, reason))
@@ -795,20 +822,20 @@ impl Local {
     async fn wait(
         &mut self,
         service: &WatchService,
-        progress: &mut Option<Receiver<u64>>,
-        beat: &mut Beat,
+        progress: &mut ProgressRequests,
+        progress_timer: &mut Beat,
     ) -> Result<Option<HubItem>, ApiError> {
         let range = self.replica.options().range;
         loop {
             // In a box, because it is polled only during a read from the disk.
-            let stays = self.stays;
-            let silence =
-                async move { Box::pin(disk_stops_responding(service, range, stays)).await };
+            let stay_until = self.stay_until;
+            let disk_stall =
+                async move { Box::pin(disk_stops_responding(service, range, stay_until)).await };
             tokio::select! {
-                found = self.stream.next_within(silence) => {
+                found = self.stream.next_within(disk_stall) => {
                     if found.is_err() {
                         // If no other node can take over, this one continues.
-                        self.stays = Some(Deadline::after(DISK_STAY));
+                        self.stay_until = Some(Deadline::after(STALLED_DISK_RETRY));
                     }
                     return found;
                 }
@@ -819,7 +846,7 @@ impl Local {
                     continue;
                 }
                 () = progress_requested(progress) => {}
-                () = beat.tick() => {}
+                () = progress_timer.tick() => {}
             }
             self.stream.request_progress();
         }
@@ -836,7 +863,7 @@ impl Local {
                     revisions.push(events);
                 }
                 other => {
-                    self.held = other;
+                    self.peeked = other;
                     break;
                 }
             }
@@ -845,15 +872,15 @@ impl Local {
     }
 }
 
-/// Waits until `stays` has passed, the local disk is unresponsive, and another node hosts the
+/// Waits until `stay_until` has passed, the local disk is unresponsive, and another node hosts the
 /// range. Returns the error for a watch that needs the disk.
 async fn disk_stops_responding(
     service: &WatchService,
     range: RangeId,
-    stays: Option<Deadline>,
+    stay_until: Option<Deadline>,
 ) -> ApiError {
-    if let Some(stays) = stays {
-        stays.wait().await;
+    if let Some(stay_until) = stay_until {
+        stay_until.wait().await;
     }
     let anyone = Target::anywhere(range);
     while !service.topology.local.is_disk_silent() || service.router.any_host(&anyone).is_err() {
@@ -866,7 +893,7 @@ async fn disk_stops_responding(
 }
 
 /// Waits until the caller requests progress. Never returns if it can no longer do so.
-async fn progress_requested(progress: &mut Option<Receiver<u64>>) {
+async fn progress_requested(progress: &mut ProgressRequests) {
     if let Some(receiver) = progress
         && receiver.changed().await.is_ok()
     {

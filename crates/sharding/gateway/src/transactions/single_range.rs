@@ -32,7 +32,7 @@ const QUOTED_BYTES_MAX: usize = 64;
 const EIGHTH_SHIFT: u32 = u64::BITS - RANGES_PER_KEYSPACE_DEFAULT.ilog2();
 
 /// The reason why no range can run a transaction.
-struct Unplaced {
+struct NoSingleRange {
     error: ApiError,
     /// The position of its first key, if the same request may have run earlier, before a split.
     accepted_at: Option<u64>,
@@ -42,7 +42,7 @@ impl TxnService {
     /// Whether `txn` runs as in the previous cluster version: some node has not activated the new
     /// one, and the previous one accepts `txn`. It must keep working, since that node may be down
     /// for long.
-    pub(super) fn runs_as_before(&self, keyspace: &str, txn: &Txn) -> bool {
+    pub(super) fn uses_single_range_path(&self, keyspace: &str, txn: &Txn) -> bool {
         self.topology.local.common_version() < TRANSACTIONS_VERSION
             // The previous version cannot read an interval from all ranges.
             && !txn.covers_all()
@@ -50,7 +50,7 @@ impl TxnService {
     }
 
     /// Runs an authorized transaction in the one range that holds all its keys.
-    pub(crate) async fn run_in_eighth(
+    pub(crate) async fn run_in_single_range(
         &self,
         call: &Call,
         keyspace: &str,
@@ -60,10 +60,10 @@ impl TxnService {
         let mut refused = None;
         // If the range has split, the locator is computed again. The transaction is resent only if
         // the new one is narrower, which bounds the number of attempts.
-        let unplaced = loop {
+        let rejection = loop {
             let locator = match self.locator_of_txn(keyspace, txn) {
                 Ok(locator) => locator,
-                Err(unplaced) => break unplaced,
+                Err(rejection) => break rejection,
             };
             if let Some((earlier, error)) = refused.take()
                 && (earlier == locator || call.deadline.has_passed())
@@ -77,28 +77,32 @@ impl TxnService {
             }
         };
         // The client's session may have the stored result, if this is a retry.
-        if let (Some(session), Some(position)) = (session, unplaced.accepted_at) {
+        if let (Some(session), Some(position)) = (session, rejection.accepted_at) {
             let locator = Locator::Position { keyspace, position };
             // An attempt may have run before the range split, or before it was allowed to.
             let operation = txn.clone().into();
-            // `recall` returns the stored result, and executes nothing.
-            let recalled = Box::pin(self.router.recall(call, locator, session, operation)).await?;
+            let recalled =
+                Box::pin(self.router.stored_result(call, locator, session, operation)).await?;
             if let Some((header, value)) = recalled {
                 return Ok(ApiResponse { header, value });
             }
         }
-        Err(unplaced.error)
+        Err(rejection.error)
     }
 
     /// Returns the locator of a transaction. All of its keys must be in the range of the first one.
-    fn locator_of_txn<'a>(&self, keyspace: &'a str, txn: &Txn) -> Result<Locator<'a>, Unplaced> {
-        let mut named = Named { eighths: kv::KeyEighths::of(txn), ..Named::default() };
-        named.collect(txn);
+    fn locator_of_txn<'a>(
+        &self,
+        keyspace: &'a str,
+        txn: &Txn,
+    ) -> Result<Locator<'a>, NoSingleRange> {
+        let mut txn_keys = TxnKeys { eighths: kv::KeyEighths::of(txn), ..TxnKeys::default() };
+        txn_keys.collect(txn);
         // An interval covers only the keys of the transaction's own range; it determines the range
         // only if there is no single key.
-        let keys = if named.keys.is_empty() { &named.intervals } else { &named.keys };
+        let keys = if txn_keys.keys.is_empty() { &txn_keys.intervals } else { &txn_keys.keys };
         let Some(&first) = keys.first() else {
-            return Err(Unplaced { error: no_keys(), accepted_at: None });
+            return Err(NoSingleRange { error: no_keys(), accepted_at: None });
         };
         let at = position(first);
         let map = self.topology.routes();
@@ -109,22 +113,25 @@ impl TxnService {
             |key: &[u8]| range.is_some_and(|range| !range.span.contains(position(key)));
         // After a split, an interval within one hash tag (`{tag}`) may be in the other half, and
         // must not be read as empty.
-        let tagged = named.tagged.iter().filter(|_| has_split);
+        let tagged = txn_keys.tagged.iter().filter(|_| has_split);
         if let Some(other) = tagged.chain(keys).find(|key| is_outside(key)) {
             let accepted_at = has_split.then_some(at);
-            return Err(Unplaced { error: apart(first, other, "are in"), accepted_at });
+            return Err(NoSingleRange {
+                error: different_ranges_error(first, other, "are in"),
+                accepted_at,
+            });
         }
         let (mut low, mut high) = (at, at);
         for other in keys.iter().skip(1) {
             let other_at = position(other);
             if may_split && (at ^ other_at) >> EIGHTH_SHIFT != 0 {
-                let error = apart(first, other, "can be split into");
-                return Err(Unplaced { error, accepted_at: Some(at) });
+                let error = different_ranges_error(first, other, "can be split into");
+                return Err(NoSingleRange { error, accepted_at: Some(at) });
             }
             (low, high) = (low.min(other_at), high.max(other_at));
         }
         if let Some(range) = range
-            && named.tagged.iter().any(|start| !(low..=high).contains(&position(start)))
+            && txn_keys.tagged.iter().any(|start| !(low..=high).contains(&position(start)))
         {
             // Any split may make the range reject that tag, so the locator has to be chosen again.
             (low, high) = (range.span.start, range.span.end.wrapping_sub(1));
@@ -141,17 +148,21 @@ impl TxnService {
                  {TRANSACTIONS_VERSION}: finish the upgrade first (`holdfast cluster upgrade \
                  --finalize`)"
             ));
-            return Err(Unplaced { error, accepted_at: has_split.then_some(at) });
+            return Err(NoSingleRange { error, accepted_at: has_split.then_some(at) });
         }
-        // `Together` addresses the range that owns all positions from `low` to `high`. With
-        // `is_planned`, the range rejects the transaction if it has split since this lookup.
-        Ok(Locator::Together { keyspace, low, high, is_planned: !named.intervals.is_empty() })
+        // With `checks_epoch`, the range rejects the transaction if it has split since this lookup.
+        Ok(Locator::PositionInterval {
+            keyspace,
+            low,
+            high,
+            checks_epoch: !txn_keys.intervals.is_empty(),
+        })
     }
 }
 
 /// The keys that a transaction names.
 #[derive(Default)]
-struct Named<'a> {
+struct TxnKeys<'a> {
     /// The eighths that hold the single keys. A scan of a `{tag}` in any other eighth returns no
     /// keys, so it needs no range and is left out below.
     eighths: kv::KeyEighths,
@@ -162,7 +173,7 @@ struct Named<'a> {
     tagged: Vec<&'a [u8]>,
 }
 
-impl<'a> Named<'a> {
+impl<'a> TxnKeys<'a> {
     fn collect(&mut self, txn: &'a Txn) {
         for compare in &txn.compares {
             self.add(keys(&compare.key, &compare.end));
@@ -190,7 +201,7 @@ impl<'a> Named<'a> {
 }
 
 /// Returns the error for two keys that no range is certain to hold together.
-fn apart(first: &[u8], other: &[u8], why: &str) -> ApiError {
+fn different_ranges_error(first: &[u8], other: &[u8], why: &str) -> ApiError {
     let (first, other) = (quoted(first), quoted(other));
     ApiError::Invalid(format!(
         "transaction keys {first} and {other} {why} different ranges; give them the same {{tag}}"

@@ -1,34 +1,33 @@
-//! Divides a scan, watch or other request for many keys into *parts*, one for each range (shard).
+//! Divides a scan, watch or other request for many keys into one [`RangeSpan`] per range (shard).
 //!
 //! Keys hash to *positions* on a ring, and each range owns an arc of it, its *span*. A range can
 //! split while a request is running. The request must still cover every position exactly once.
 //!
-//! For example, a scan has a part for range 7 with the positions 0..100. Range 7 then gives 50..100
-//! to the new range 12. The part fails with a split error, and `divide` replaces it with two parts:
-//! range 7 with 0..50, and range 12 with 50..100.
+//! For example, a scan reads range 7 with the positions 0..100. Range 7 then gives 50..100 to the
+//! new range 12. The read fails with a split error, and `divide` replaces it with two reads: range
+//! 7 with 0..50, and range 12 with 50..100.
 //!
-//! A part is sent with the *epoch* (split counter) at which its range has exactly that span, so a
-//! replica never serves more or less than was planned. Parts are planned from the *routes*: this
-//! node's cached map of all ranges, plus the splits that it has seen since. A *border* is the start
-//! or end of a span.
+//! Each read is sent with the *epoch* (split counter) at which its range has exactly that span, so
+//! a replica never serves more or less than was planned. The spans come from the *routes*: this
+//! node's cached map of all ranges, plus the splits that it has seen since.
 
 use holdfast_model::{ClusterMap, KeyspaceId, RangeDescriptor, RangeId, Span};
 
 use super::{Topology, keyspace_of, no_range, not_part_of, range_of};
 use crate::types::ApiError;
 
-/// The share of one range in a request.
+/// One range of a request, with the span that it owned when it was looked up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Part {
+pub(crate) struct RangeSpan {
     pub keyspace: KeyspaceId,
     pub range: RangeId,
     pub span: Span,
-    pub subject: Subject,
+    pub requested: RequestedPositions,
 }
 
 /// The positions that a request is about, which decide the halves that it continues in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Subject {
+pub(crate) enum RequestedPositions {
     /// All positions of the span.
     Span,
     /// The position of one key, or of all keys with one hash tag (`{tag}`).
@@ -37,21 +36,21 @@ pub(crate) enum Subject {
     Range(RangeId),
 }
 
-impl Part {
-    pub(super) fn of(range: &RangeDescriptor, subject: Subject) -> Self {
-        Self { keyspace: range.keyspace, range: range.id, span: range.span, subject }
+impl RangeSpan {
+    pub(super) fn of(range: &RangeDescriptor, requested: RequestedPositions) -> Self {
+        Self { keyspace: range.keyspace, range: range.id, span: range.span, requested }
     }
 
-    /// Returns the part after its range has first responded. If a range that was requested by ID
+    /// Returns the value to use once the range has responded. If a range that was requested by ID
     /// splits before that, only the half with this ID is served. Afterwards both halves are.
-    pub(crate) fn begun(self) -> Self {
-        match self.subject {
-            Subject::Range(_) => Self { subject: Subject::Span, ..self },
-            Subject::Span | Subject::Position(_) => self,
+    pub(crate) fn after_first_response(self) -> Self {
+        match self.requested {
+            RequestedPositions::Range(_) => Self { requested: RequestedPositions::Span, ..self },
+            RequestedPositions::Span | RequestedPositions::Position(_) => self,
         }
     }
 
-    /// Returns the range in `map`, if it still has the span of the part.
+    /// Returns the range in `map`, if it still has this span.
     pub(super) fn range_in<'a>(
         self,
         map: &'a ClusterMap,
@@ -70,40 +69,47 @@ impl Part {
 }
 
 impl Topology {
-    /// Returns the parts that replace `part`, in ring order, if its request has failed with `error`
-    /// because of a split that this node's routes (its map plus the splits it has seen) know.
-    pub(crate) fn divide(&self, keyspace: &str, part: Part, error: &ApiError) -> Option<Vec<Part>> {
+    /// Returns the ranges that replace `range_span`, in ring order, if its request has failed with
+    /// `error` because of a split that this node's routes (its map plus the splits it has seen)
+    /// know.
+    pub(crate) fn divide(
+        &self,
+        keyspace: &str,
+        range_span: RangeSpan,
+        error: &ApiError,
+    ) -> Option<Vec<RangeSpan>> {
         if !error.is_split() {
             return None;
         }
         assert!(!error.is_unknown(), "a request that may have run is divided: {error}");
-        let mut parts = self.parts_within(keyspace, part.span, part.subject).ok()?;
-        parts.retain(|half| half.keyspace == part.keyspace);
-        (!parts.is_empty() && parts != [part]).then_some(parts)
+        let mut range_spans =
+            self.range_spans_within(keyspace, range_span.span, range_span.requested).ok()?;
+        range_spans.retain(|half| half.keyspace == range_span.keyspace);
+        (!range_spans.is_empty() && range_spans != [range_span]).then_some(range_spans)
     }
 
-    /// Returns the parts of a request about `subject` within `span`, in ring order.
+    /// Returns the ranges within `span` that own the `requested` positions, in ring order.
     ///
     /// # Errors
-    /// [`ApiError::NotHere`]: the routes lack a border of the span.
-    pub(crate) fn parts_within(
+    /// [`ApiError::NotHere`]: the routes lack a boundary of the span.
+    pub(crate) fn range_spans_within(
         &self,
         keyspace: &str,
         span: Span,
-        subject: Subject,
-    ) -> Result<Vec<Part>, ApiError> {
+        requested: RequestedPositions,
+    ) -> Result<Vec<RangeSpan>, ApiError> {
         let map = self.routes();
-        let (mut rest, mut parts) = (span, Vec::new());
+        let (mut rest, mut range_spans) = (span, Vec::new());
         loop {
             let range = first_within(&map, keyspace, rest)?;
-            let is_wanted = match subject {
-                Subject::Span => true,
-                Subject::Position(position) => range.span.contains(position),
-                Subject::Range(id) => range.id == id,
+            let is_wanted = match requested {
+                RequestedPositions::Span => true,
+                RequestedPositions::Position(position) => range.span.contains(position),
+                RequestedPositions::Range(id) => range.id == id,
             };
-            parts.extend(is_wanted.then(|| Part::of(range, subject)));
+            range_spans.extend(is_wanted.then(|| RangeSpan::of(range, requested)));
             if range.span.end == rest.end {
-                return Ok(parts);
+                return Ok(range_spans);
             }
             rest.start = range.span.end;
         }
@@ -114,13 +120,13 @@ impl Topology {
         range_of(&self.routes(), keyspace, range).map(|range| range.span)
     }
 
-    /// Returns a range whose span in the routes extends across a border of one of `spans`.
+    /// Returns a range whose span in the routes extends across a boundary of one of `spans`.
     pub(crate) fn range_across(&self, keyspace: &str, spans: &[Span]) -> Option<RangeId> {
         let map = self.routes();
-        let mut borders = spans.iter().flat_map(|span| [span.start, span.end]);
-        borders.find_map(|border| {
-            let range = map.lookup(keyspace, border).ok()?;
-            (range.span.start != border).then_some(range.id)
+        let mut boundaries = spans.iter().flat_map(|span| [span.start, span.end]);
+        boundaries.find_map(|boundary| {
+            let range = map.lookup(keyspace, boundary).ok()?;
+            (range.span.start != boundary).then_some(range.id)
         })
     }
 

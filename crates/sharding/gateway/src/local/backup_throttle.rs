@@ -28,7 +28,7 @@ const PAGES_PER_SECOND_MIN: u64 = 4;
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 
 /// The rate limit that all pages read on a node share.
-pub(super) struct Pace {
+pub(super) struct BackupThrottle {
     bytes_per_second: u64,
     clock: Arc<dyn Clock>,
     permits: Semaphore,
@@ -38,12 +38,12 @@ pub(super) struct Pace {
 
 /// A permit to read one page.
 pub(super) struct PagePermit<'a> {
-    pace: &'a Pace,
+    throttle: &'a BackupThrottle,
     began: Duration,
     _permit: SemaphorePermit<'a>,
 }
 
-impl Pace {
+impl BackupThrottle {
     pub(super) fn new(bytes_per_second: u64, clock: Arc<dyn Clock>) -> Self {
         let (permits, bucket) = (Semaphore::new(BACKUP_THREADS), Mutex::default());
         Self { bytes_per_second: bytes_per_second.max(1), clock, permits, bucket }
@@ -79,15 +79,18 @@ impl Pace {
         if !debt.is_zero() {
             sleep(debt).await;
         }
-        Ok(PagePermit { pace: self, began: self.clock.monotonic(), _permit: permit })
+        Ok(PagePermit { throttle: self, began: self.clock.monotonic(), _permit: permit })
     }
 }
 
 impl PagePermit<'_> {
     /// Releases the permit, and charges `bytes` at `percent` of the rate.
-    pub(super) fn pay(self, bytes: usize, percent: u64) {
-        let rate = u128::from(self.pace.bytes_per_second) * u128::from(percent.max(1));
-        self.pace.bucket.lock().charge(self.began, TokenBucket::cost(bytes as u128 * 100, rate));
+    pub(super) fn charge(self, bytes: usize, percent: u64) {
+        let rate = u128::from(self.throttle.bytes_per_second) * u128::from(percent.max(1));
+        self.throttle
+            .bucket
+            .lock()
+            .charge(self.began, TokenBucket::cost(bytes as u128 * 100, rate));
     }
 }
 
@@ -99,22 +102,22 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn page_waits_until_all_earlier_ones_are_paid_for() {
-        let pace = Pace::new(1_000, Arc::new(SimClock::new(SimTime::new())));
-        let within = |ms| pace.acquire(Deadline::after(Duration::from_millis(ms)));
+        let throttle = BackupThrottle::new(1_000, Arc::new(SimClock::new(SimTime::new())));
+        let within = |ms| throttle.acquire(Deadline::after(Duration::from_millis(ms)));
         let (first, second) = (within(1).await.unwrap(), within(1).await.unwrap());
         assert!(within(1).await.is_err(), "only two pages are read at once");
-        first.pay(500, 100);
-        second.pay(50, 20);
+        first.charge(500, 100);
+        second.charge(50, 20);
         let wait = within(700).await.err().and_then(|error| error.retry_after());
         assert_eq!(wait, Some(Duration::from_millis(750)));
         assert!(within(800).await.is_ok());
-        assert_eq!(pace.page_bytes_max(1 << 20, 100), 250);
+        assert_eq!(throttle.page_bytes_max(1 << 20, 100), 250);
     }
 
     #[test]
     fn pages_shrink_with_the_rate() {
-        let pace = Pace::new(64 << 20, Arc::new(SimClock::new(SimTime::new())));
-        let kib = [100, 50, 1].map(|percent| pace.page_bytes_max(256 << 10, percent) >> 10);
+        let throttle = BackupThrottle::new(64 << 20, Arc::new(SimClock::new(SimTime::new())));
+        let kib = [100, 50, 1].map(|percent| throttle.page_bytes_max(256 << 10, percent) >> 10);
         assert_eq!(kib, [256, 128, 32]);
     }
 }
