@@ -16,8 +16,8 @@ use holdfast_backup::Error;
 use holdfast_backup::catalog::Catalog;
 use holdfast_backup::format::format_time;
 use holdfast_backup::restore::{
-    self, Failure, KeyspacePlan, Observer, Occupant, Options, Outcome, Plan, Point, Restored,
-    Selection, Step, Users,
+    self, ExistingKeyspace, Failure, KeyspacePlan, Observer, Options, Outcome, Plan, Point,
+    Restored, Selection, Step, Users,
 };
 use holdfast_backup::tenants::{Tenants, listed};
 use holdfast_health::count;
@@ -200,11 +200,11 @@ fn plan_text(catalog: &Catalog, plan: &Plan, options: &Options, now: Duration) -
                 false => replicas.to_string(),
             },
             HumanBytes(keyspace.bytes).to_string(),
-            match keyspace.occupant {
-                Occupant::None => "does not exist",
-                Occupant::Empty => "is empty",
-                Occupant::Replaced => "exists, and will be replaced",
-                Occupant::Restored => "is restored already",
+            match keyspace.existing {
+                ExistingKeyspace::None => "does not exist",
+                ExistingKeyspace::Empty => "is empty",
+                ExistingKeyspace::Replaced => "exists, and will be replaced",
+                ExistingKeyspace::Restored => "is restored already",
             }
             .into(),
         ]);
@@ -216,7 +216,7 @@ fn plan_text(catalog: &Catalog, plan: &Plan, options: &Options, now: Duration) -
         table.render(),
     ];
     lines.extend(plan.keyspaces.iter().filter_map(scope_text));
-    if plan.keyspaces.iter().any(|keyspace| keyspace.occupant == Occupant::Replaced) {
+    if plan.keyspaces.iter().any(|keyspace| keyspace.existing == ExistingKeyspace::Replaced) {
         let text = "A replaced keyspace stays suspended under another name until you drop it. Its \
                     watches start over, its locks are lost, and leases whose keys change can no \
                     longer be renewed. Its quota and other limits become those of the backup.";
@@ -246,8 +246,8 @@ fn plan_text(catalog: &Catalog, plan: &Plan, options: &Options, now: Duration) -
 /// Describes a keyspace that gets only a part of the keys that it had.
 fn scope_text(keyspace: &KeyspacePlan) -> Option<String> {
     let prefix = output::escaped(&keyspace.prefix);
-    let loss = match keyspace.occupant {
-        Occupant::Replaced => " Clients lose access to ALL OTHER KEYS that it has now.",
+    let loss = match keyspace.existing {
+        ExistingKeyspace::Replaced => " Clients lose access to ALL OTHER KEYS that it has now.",
         _ => "",
     };
     let name = &keyspace.name;
@@ -286,11 +286,11 @@ fn plan_json(catalog: &Catalog, plan: &Plan) -> Value {
             "replication_factor": keyspace.replicas,
             "bytes": keyspace.bytes,
             "missing_ranges": keyspace.missing_spans.len(),
-            "existing": match keyspace.occupant {
-                Occupant::None => "none",
-                Occupant::Empty => "empty",
-                Occupant::Replaced => "replaced",
-                Occupant::Restored => "restored",
+            "existing": match keyspace.existing {
+                ExistingKeyspace::None => "none",
+                ExistingKeyspace::Empty => "empty",
+                ExistingKeyspace::Replaced => "replaced",
+                ExistingKeyspace::Restored => "restored",
             },
         });
         if let Some(fields) = document.as_object_mut() {

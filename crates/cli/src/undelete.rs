@@ -19,9 +19,9 @@ use holdfast_backup::Error;
 use holdfast_backup::catalog::Catalog;
 use holdfast_backup::format::format_time;
 use holdfast_backup::undelete::{
-    Counts, Deletion, Gap, Options, Selection, Survey, TimeBounds, Undelete, current_points,
+    Counts, Deletion, DryRun, Gap, Options, Selection, TimeBounds, Undelete, current_points,
 };
-use holdfast_backup::verdict::Kind;
+use holdfast_backup::verdict::GapKind;
 use holdfast_client::Client;
 use holdfast_model::{ClusterMap, KeyspaceDescriptor, KeyspaceId, RangeId};
 use holdfast_stores::Access;
@@ -73,30 +73,30 @@ pub async fn run(cli: &Cli, client: &Client, arguments: &UndeleteArgs) -> Result
     let UndeleteArgs { allow_partial, include_uncertain, confirmation, .. } = *arguments;
     let store = catalog(&map, arguments).await?;
     let options = Options { allow_partial, include_uncertain };
-    let survey = undelete.survey(&target.selection, store.as_ref(), options).await;
-    let survey = survey.map_err(unreadable)?;
-    match survey.obstacle() {
-        Some(Kind::Uncertain) if confirmation.dry_run => {}
-        Some(Kind::Uncertain) => return Err(undecided(&survey)),
-        Some(_) => return Err(uncovered(keyspace, &target, &survey, store.is_some())),
+    let dry_run = undelete.dry_run(&target.selection, store.as_ref(), options).await;
+    let dry_run = dry_run.map_err(unreadable)?;
+    match dry_run.unaccepted_gap() {
+        Some(GapKind::Uncertain) if confirmation.dry_run => {}
+        Some(GapKind::Uncertain) => return Err(undecided(&dry_run)),
+        Some(_) => return Err(uncovered(keyspace, &target, &dry_run, store.is_some())),
         None => {}
     }
-    if survey.keys == 0 && (survey.uncertain_keys == 0 || !confirmation.dry_run) {
+    if dry_run.keys == 0 && (dry_run.uncertain_keys == 0 || !confirmation.dry_run) {
         let text =
-            format!("{}found no deleted keys {}", caveats(&survey), subject(keyspace, &target));
-        output::verdict(cli.output, &result_json(keyspace, &survey, Counts::default()), &text);
+            format!("{}found no deleted keys {}", caveats(&dry_run), subject(keyspace, &target));
+        output::verdict(cli.output, &result_json(keyspace, &dry_run, Counts::default()), &text);
         return Ok(Exit::No);
     }
-    if !confirmation.ask(cli.output, &plan(keyspace, &target, &survey))? {
+    if !confirmation.ask(cli.output, &plan(keyspace, &target, &dry_run))? {
         return Ok(Exit::Done);
     }
-    show(&bar, survey.keys, cli.output != Output::Json);
-    let result = undelete.restore(&survey).await;
+    show(&bar, dry_run.keys, cli.output != Output::Json);
+    let result = undelete.restore(&dry_run).await;
     bar.finish_and_clear();
-    let counts = result.map_err(|error| partial(error, undelete.counts(), &survey))?;
+    let counts = result.map_err(|error| partial(error, undelete.counts(), &dry_run))?;
     let text =
-        counts_text(counts) + if survey.is_complete() { "" } else { "; the result is partial" };
-    say(cli, &text, &result_json(keyspace, &survey, counts))
+        counts_text(counts) + if dry_run.is_complete() { "" } else { "; the result is partial" };
+    say(cli, &text, &result_json(keyspace, &dry_run, counts))
 }
 
 /// Lists the backups in the store, if one is given.
@@ -153,7 +153,9 @@ async fn noted(cli: &Cli, client: &Client, map: &ClusterMap) -> Result<Target> {
     // Use the exact revisions of the deletion if all are known, and otherwise every deletion since
     // it began.
     let selection = if note.is_exact {
-        Selection::Steps(note.revisions.iter().map(|(id, of)| (RangeId(*id), of.clone())).collect())
+        Selection::PrefixDeletion(
+            note.revisions.iter().map(|(id, of)| (RangeId(*id), of.clone())).collect(),
+        )
     } else if note.before.is_empty() {
         let prefix = output::escaped(&note.prefix);
         return Err(refused(format!(
@@ -182,10 +184,10 @@ fn unreadable(error: Error) -> anyhow::Error {
 fn uncovered(
     keyspace: &KeyspaceDescriptor,
     target: &Target,
-    survey: &Survey,
+    dry_run: &DryRun,
     has_store: bool,
 ) -> anyhow::Error {
-    if let Some(error @ (Error::WrongKey { .. } | Error::TooNew { .. })) = &survey.damage {
+    if let Some(error @ (Error::WrongKey { .. } | Error::TooNew { .. })) = &dry_run.damage {
         return failure(error.clone());
     }
     let (sources, store) = if has_store {
@@ -193,7 +195,7 @@ fn uncovered(
     } else {
         ("the history", "add --from STORE to read them from backups, or ")
     };
-    let end_ms = survey.gaps.iter().map(|gap| gap.time.latest_ms).max().unwrap_or(0);
+    let end_ms = dry_run.gaps.iter().map(|gap| gap.time.latest_ms).max().unwrap_or(0);
     let narrower = match target.selection {
         Selection::Since(_) => format!("shorten --since to less than {}, or ", age_text(end_ms)),
         Selection::AtEverywhere(_) if keyspace.ranges > 1 => "write --revision RANGE:R, or ".into(),
@@ -203,14 +205,14 @@ fn uncovered(
         "nothing was restored, because deletions may be missing from {sources} of keyspace {:?}: \
          {}; {store}{narrower}add --allow-partial to put back only what is available",
         keyspace.name,
-        gaps_text(survey)
+        gaps_text(dry_run)
     );
     exit::failure("Compacted", Exit::Usage, text)
 }
 
 /// Returns the error that asks the user to decide on uncertain deletions.
-fn undecided(survey: &Survey) -> anyhow::Error {
-    let uncertain = survey.deletions.iter().filter(|deletion| deletion.is_uncertain);
+fn undecided(dry_run: &DryRun) -> anyhow::Error {
+    let uncertain = dry_run.deletions.iter().filter(|deletion| deletion.is_uncertain);
     let described = uncertain.map(|deletion| {
         format!("\"{}\" ({})", output::escaped(&deletion.first_key), time_text(deletion.time))
     });
@@ -218,13 +220,13 @@ fn undecided(survey: &Survey) -> anyhow::Error {
         "nothing was restored, because {} may have been deleted before the period: {}; list the \
          deletions with --dry-run, then add --include-uncertain to put these keys back too, or \
          --allow-partial to leave them deleted",
-        keys_text(survey.uncertain_keys),
+        keys_text(dry_run.uncertain_keys),
         mentioned(described)
     ))
 }
 
 /// Explains a failure after the writes have begun.
-fn partial(error: Error, counts: Counts, survey: &Survey) -> anyhow::Error {
+fn partial(error: Error, counts: Counts, dry_run: &DryRun) -> anyhow::Error {
     if counts.restored == 0 && !counts.is_uncertain {
         return failure(error);
     }
@@ -234,7 +236,7 @@ fn partial(error: Error, counts: Counts, survey: &Survey) -> anyhow::Error {
         }
         _ => "run the command again to continue",
     };
-    let start = survey.since_wall_ms.map(format_time);
+    let start = dry_run.since_wall_ms.map(format_time);
     let period = start.map_or(String::new(), |at| format!(", with --since reaching back to {at}"));
     let text =
         format!("only a part was restored ({}): {error}; {remedy}{period}", counts_text(counts));
@@ -254,8 +256,8 @@ fn subject(keyspace: &KeyspaceDescriptor, target: &Target) -> String {
 const EFFECT: &str =
     "Keys that exist again keep their value. Keys whose TTL or lease has ended are left out.";
 
-fn plan(keyspace: &KeyspaceDescriptor, target: &Target, survey: &Survey) -> Plan {
-    let mut listed: Vec<_> = survey.deletions.iter().take(LISTED_MAX).collect();
+fn plan(keyspace: &KeyspaceDescriptor, target: &Target, dry_run: &DryRun) -> Plan {
+    let mut listed: Vec<_> = dry_run.deletions.iter().take(LISTED_MAX).collect();
     listed.sort_by_key(|deletion| (deletion.range, deletion.revision));
     let mut table = Table::new(["range", "revision", "keys", "deleted", "first key"]);
     let mut deletions = Vec::new();
@@ -272,9 +274,9 @@ fn plan(keyspace: &KeyspaceDescriptor, target: &Target, survey: &Survey) -> Plan
         deletions.push(fields);
     }
     let mut text = table.render();
-    let excluded = if survey.options.include_uncertain { 0 } else { survey.uncertain_keys };
+    let excluded = if dry_run.options.include_uncertain { 0 } else { dry_run.uncertain_keys };
     let unlisted =
-        survey.keys + excluded - listed.iter().map(|deletion| deletion.keys).sum::<u64>();
+        dry_run.keys + excluded - listed.iter().map(|deletion| deletion.keys).sum::<u64>();
     if unlisted > 0 {
         text += &format!("… and {unlisted} keys in smaller deletions\n");
     }
@@ -284,46 +286,46 @@ fn plan(keyspace: &KeyspaceDescriptor, target: &Target, survey: &Survey) -> Plan
     if matches!(target.selection, Selection::After(_)) {
         text += "It was interrupted, so the list has all deletions under the prefix since then.\n";
     }
-    if let Some(start_ms) = survey.since_wall_ms {
+    if let Some(start_ms) = dry_run.since_wall_ms {
         text += &format!("The period begins at {}.\n", format_time(start_ms));
     }
-    text += &caveats(survey);
+    text += &caveats(dry_run);
     text +=
-        &format!("Put back {} {}.\n{EFFECT}", keys_text(survey.keys), subject(keyspace, target));
-    let document = json!({"keyspace": keyspace.name, "keys": survey.keys, "deletions": deletions});
-    Plan { text, document: with_coverage(document, survey) }
+        &format!("Put back {} {}.\n{EFFECT}", keys_text(dry_run.keys), subject(keyspace, target));
+    let document = json!({"keyspace": keyspace.name, "keys": dry_run.keys, "deletions": deletions});
+    Plan { text, document: with_coverage(document, dry_run) }
 }
 
 /// Returns a line for each way in which the result can differ from the selection.
-fn caveats(survey: &Survey) -> String {
+fn caveats(dry_run: &DryRun) -> String {
     let mut text = String::new();
-    if !survey.gaps.is_empty() {
+    if !dry_run.gaps.is_empty() {
         text += &format!(
             "Not available: {}. Keys that were deleted then are missing, or get older values.\n",
-            gaps_text(survey)
+            gaps_text(dry_run)
         );
     }
-    if survey.uncertain_keys > 0 {
-        let fate = match survey.options {
+    if dry_run.uncertain_keys > 0 {
+        let fate = match dry_run.options {
             Options { include_uncertain: true, .. } => "They are undone too",
             Options { allow_partial: true, .. } => "They are undone only with --include-uncertain",
             _ => "Add --include-uncertain to undo them too, or --allow-partial to skip them",
         };
-        let keys = keys_text(survey.uncertain_keys);
+        let keys = keys_text(dry_run.uncertain_keys);
         text += &format!("Uncertain deletions ({keys}) may be outside the selection. {fate}.\n");
     }
     text
 }
 
-fn gaps_text(survey: &Survey) -> String {
-    let gaps = mentioned(survey.gaps.iter().map(|Gap { range, after, upto, time }| {
+fn gaps_text(dry_run: &DryRun) -> String {
+    let gaps = mentioned(dry_run.gaps.iter().map(|Gap { range, after, upto, time }| {
         let revisions = match after + 1 {
             first if first == *upto => format!("revision {first}"),
             first => format!("revisions {first} to {upto}"),
         };
         format!("{revisions} of range {} ({})", range.0, time_text(*time))
     }));
-    match &survey.damage {
+    match &dry_run.damage {
         Some(error) => format!("{gaps}; a backup cannot be used: {error}"),
         None => gaps,
     }
@@ -353,15 +355,15 @@ fn with_time(mut document: Value, time: TimeBounds) -> Value {
 }
 
 /// Adds the fields that the plan and the result share.
-fn with_coverage(mut document: Value, survey: &Survey) -> Value {
+fn with_coverage(mut document: Value, dry_run: &DryRun) -> Value {
     let gap = |Gap { range, after, upto, time }: &Gap| {
         with_time(json!({"range": range.0, "after_revision": after, "upto_revision": upto}), *time)
     };
-    document["complete"] = survey.is_complete().into();
-    document["gaps"] = survey.gaps.iter().map(gap).collect();
-    document["uncertain"] = survey.uncertain_keys.into();
+    document["complete"] = dry_run.is_complete().into();
+    document["gaps"] = dry_run.gaps.iter().map(gap).collect();
+    document["uncertain"] = dry_run.uncertain_keys.into();
     for (field, time) in
-        [("since_wall_ms", survey.since_wall_ms), ("cut_wall_ms", survey.cut_wall_ms)]
+        [("since_wall_ms", dry_run.since_wall_ms), ("cut_wall_ms", dry_run.cut_wall_ms)]
     {
         if let Some(wall_ms) = time {
             document[field] = wall_ms.into();
@@ -400,11 +402,11 @@ fn counts_text(Counts { restored, kept, left_out, .. }: Counts) -> String {
     )
 }
 
-fn result_json(keyspace: &KeyspaceDescriptor, survey: &Survey, counts: Counts) -> Value {
+fn result_json(keyspace: &KeyspaceDescriptor, dry_run: &DryRun, counts: Counts) -> Value {
     let Counts { restored, kept, left_out, .. } = counts;
     let name = &keyspace.name;
     with_coverage(
         json!({"keyspace": name, "restored": restored, "kept": kept, "left_out": left_out}),
-        survey,
+        dry_run,
     )
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use holdfast_model::{RangeId, Revision, position};
-use holdfast_runtime::few_at_once;
+use holdfast_runtime::join_limited;
 use holdfast_wire::v1::{self, ErrorCode};
 use prost::Message;
 
@@ -212,7 +212,7 @@ impl BatchGet {
         let at_once = (before - all.len()).max(LONG_AT_ONCE_MIN);
         let (long, others): (Vec<_>, Vec<_>) = all.into_iter().partition(PendingReads::is_too_long);
         let long = long.into_iter().map(|unread| self.read_range(unread));
-        let long = few_at_once(long, at_once, |at_once| at_once + 1);
+        let long = join_limited(long, at_once, |at_once| at_once + 1);
         let others = join_all(others.into_iter().map(|unread| self.read_range(unread)));
         let (long, others) = join(long, others).await;
         done.extend(long.into_iter().chain(others).flatten());

@@ -49,7 +49,7 @@ use holdfast_node::config::Config;
 use holdfast_node::registry::Environment;
 use holdfast_node::sealed::Kind;
 use holdfast_node::versions::NEWEST;
-use holdfast_node::{Encryption, Node, World};
+use holdfast_node::{Encryption, Node, Platform};
 use holdfast_rest::Api as Rest;
 use holdfast_runtime::net::{Net, RealNet};
 use holdfast_runtime::{Tasks, Workers};
@@ -279,8 +279,8 @@ fn platform(
     log: Log,
     clock: Arc<dyn Clock>,
     encryption: Encryption,
-) -> World {
-    World {
+) -> Platform {
+    Platform {
         environment: Environment {
             disk: machine::disk(data_dir),
             clock,

@@ -35,7 +35,7 @@ impl Drop for BudgetGuard {
 /// Runs `work`, whose calls of [`open_with_retries`] wait for a file descriptor, together for a
 /// minute at most. Never use this on the thread of an async runtime: connections that hold
 /// descriptors could not close meanwhile.
-pub fn with_patience<T>(work: impl FnOnce() -> T) -> T {
+pub fn with_descriptor_retries<T>(work: impl FnOnce() -> T) -> T {
     let _guard = BudgetGuard { before: PAUSES_LEFT.replace(PAUSES_MAX) };
     work()
 }
@@ -73,8 +73,8 @@ mod tests {
     #[test]
     fn a_file_is_opened_as_soon_as_there_is_a_descriptor_if_the_work_is_patient() {
         let (process, machine) = (Err(Errno::MFILE), Err(Errno::NFILE));
-        assert_eq!(with_patience(|| opened(&[process, machine, Ok(7)])), Ok(7));
-        let failed = with_patience(|| opened(&[process, Err(Errno::IO)]));
+        assert_eq!(with_descriptor_retries(|| opened(&[process, machine, Ok(7)])), Ok(7));
+        let failed = with_descriptor_retries(|| opened(&[process, Err(Errno::IO)]));
         assert_eq!(failed, Err(Some(Errno::IO.raw_os_error())));
         assert_eq!(opened(&[process]), Err(Some(Errno::MFILE.raw_os_error())));
     }
@@ -84,7 +84,7 @@ mod tests {
         let (process, lacking) = (Err(Errno::MFILE), Err(Some(Errno::MFILE.raw_os_error())));
         PAUSES_LEFT.set(3);
         assert_eq!(opened(&[process, Ok(7)]), Ok(7));
-        assert_eq!(with_patience(|| opened(&[process, Ok(7)])), Ok(7), "it has its own");
+        assert_eq!(with_descriptor_retries(|| opened(&[process, Ok(7)])), Ok(7), "it has its own");
         assert_eq!(opened(&[process; 3]), lacking);
         assert_eq!(opened(&[process]), lacking, "none is left");
     }

@@ -244,7 +244,7 @@ pub fn is_out_of_descriptors(error: &io::Error) -> bool {
 
 /// Whether `error` means that the file system is full, or that there is no file descriptor left:
 /// both are temporary, and neither says anything about the data on the disk.
-pub fn lacks_room(error: &io::Error) -> bool {
+pub fn is_out_of_space_or_descriptors(error: &io::Error) -> bool {
     is_full(error) || is_out_of_descriptors(error)
 }
 

@@ -52,11 +52,11 @@ mod write_out;
 pub use ballast::Ballast;
 pub use clock::Clock;
 #[cfg(all(feature = "server", target_os = "linux"))]
-pub use descriptors::{open_with_retries, with_patience};
+pub use descriptors::{open_with_retries, with_descriptor_retries};
 #[cfg(all(feature = "server", target_os = "linux"))]
 pub use disk::{
     Disk, DiskSpace, File, FileLock, Inodes, OpenMode, create_durably, is_out_of_descriptors,
-    lacks_room, refuses_links,
+    is_out_of_space_or_descriptors, refuses_links,
 };
 pub use entropy::Entropy;
 pub use token_bucket::TokenBucket;

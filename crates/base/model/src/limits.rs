@@ -19,7 +19,7 @@ pub const REQUEST_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Largest message between nodes, bytes (17 MiB): the largest request plus overhead.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 17 * 1024 * 1024;
 /// Maximum memory that one response reserves, bytes (128 MiB).
-pub const ANSWER_BYTES_MAX: usize = 128 * 1024 * 1024;
+pub const RESPONSE_MEMORY_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// Maximum number of operations in a batch.
 pub const BATCH_OPERATIONS_MAX: usize = 1_000;
 /// Maximum number of operations in a transaction, including compares and nested operations.
@@ -51,7 +51,7 @@ pub const VERSIONS_LISTED_MAX: usize = 1_000;
 /// Maximum number of sessions of one range.
 pub const SESSIONS_PER_RANGE_MAX: usize = 100_000;
 /// Maximum number of unacknowledged writes of one session in one range.
-pub const SESSION_UNANSWERED_MAX: usize = 1_024;
+pub const SESSION_UNACKNOWLEDGED_MAX: usize = 1_024;
 /// Maximum size of one result that a session stores, bytes.
 pub const SESSION_RESULT_BYTES_MAX: usize = 1_024;
 /// An idle session expires after this time, by the range's replicated clock.
@@ -89,4 +89,4 @@ const _: () = assert!(KEY_BYTES_GUARANTEED <= KEY_BYTES_MAX);
 const _: () = assert!(KEY_BYTES_MAX + VALUE_BYTES_MAX < REQUEST_BYTES_MAX);
 const _: () = assert!(REQUEST_BYTES_MAX < PEER_MESSAGE_BYTES_MAX);
 const _: () = assert!(SCAN_PAGE_BYTES_MAX < REQUEST_BYTES_MAX);
-const _: () = assert!(REQUEST_BYTES_MAX < ANSWER_BYTES_MAX);
+const _: () = assert!(REQUEST_BYTES_MAX < RESPONSE_MEMORY_BYTES_MAX);

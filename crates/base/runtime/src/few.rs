@@ -15,7 +15,7 @@ const STUCK_AFTER: Duration = Duration::from_secs(2);
 ///
 /// Requests that get no response must not block the others. Whenever none has finished for two
 /// seconds, `more` maps the current limit to a new one.
-pub async fn few_at_once<F: Future>(
+pub async fn join_limited<F: Future>(
     requests: impl Iterator<Item = F>,
     mut at_once: usize,
     more: fn(usize) -> usize,
@@ -54,7 +54,7 @@ mod tests {
             in_flight.set(in_flight.get() - 1);
             number
         });
-        let ended = few_at_once(requests, 2, |at_once| at_once + 1).await;
+        let ended = join_limited(requests, 2, |at_once| at_once + 1).await;
         assert_eq!((&ended[..8], ended.len()), (&[2, 3, 4, 5, 6, 7, 8, 9][..], 10));
         assert_eq!(most.get(), 3);
     }

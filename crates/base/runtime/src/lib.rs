@@ -39,9 +39,9 @@ mod write_buffer;
 pub use affinity::Affinity;
 pub use backoff::{Backoff, jitter};
 pub use fair_streams::FairStreams;
-pub use few::few_at_once;
+pub use few::join_limited;
 pub use net::BoxFuture;
-pub use out_of_line::apart;
+pub use out_of_line::out_of_line;
 pub use pool::{CallerInterest, Pool, PoolError};
 pub use priority::Priority;
 pub use reactors::Reactors;
@@ -49,7 +49,7 @@ pub use ready_queue::{ReadyQueue, ReadyWaker};
 pub use tasks::{StillRunning, Stop, Tasks, spawn, spawn_on, yield_now};
 pub use thread::{Thread, thread};
 pub use time::{
-    Alarm, Deadline, Elapsed, Interval, interval, sleep, stall_point, step_aside, timeout,
+    Alarm, Deadline, Elapsed, Interval, interval, sleep, stall_point, throttled_step, timeout,
 };
 pub use tokio::runtime::Handle;
 pub use tokio::task::{JoinError, JoinHandle};

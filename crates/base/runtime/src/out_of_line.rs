@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 /// rustc splits a crate into codegen units. Each has its own copy of the async functions that are
 /// awaited in it, and of all that these await. Use this for long functions with many callers:
 /// `out_of_line(pin!(future)).await`. Unlike a box, it allocates nothing.
-pub fn apart<F: Future>(mut future: Pin<&mut F>) -> impl Future<Output = F::Output> {
+pub fn out_of_line<F: Future>(mut future: Pin<&mut F>) -> impl Future<Output = F::Output> {
     poll_fn(move |context| poll(future.as_mut(), context))
 }
 
@@ -32,6 +32,6 @@ mod tests {
             yield_now().await;
             7
         };
-        assert_eq!(apart(pin!(answer)).await, 7);
+        assert_eq!(out_of_line(pin!(answer)).await, 7);
     }
 }

@@ -213,7 +213,7 @@ impl Pool {
     ///
     /// # Errors
     /// [`PoolError`].
-    pub async fn run_if_room<T: Send + 'static>(
+    pub async fn try_run<T: Send + 'static>(
         &self,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, PoolError> {

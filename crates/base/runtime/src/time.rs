@@ -23,7 +23,7 @@ pub async fn sleep(duration: Duration) {
 
 /// Runs one step of long work on the disk, then leaves the disk to others for as long as the step
 /// took, but at most 50 ms. `clock` measures the step.
-pub async fn step_aside<T>(clock: &dyn Clock, step: impl Future<Output = T>) -> T {
+pub async fn throttled_step<T>(clock: &dyn Clock, step: impl Future<Output = T>) -> T {
     let began = clock.monotonic();
     let done = step.await;
     let took = clock.monotonic().saturating_sub(began);
@@ -169,7 +169,7 @@ mod tests {
         for (took_ms, pause_ms) in [(20, 20), (700, 50)] {
             let began = Instant::now();
             let step = async { clock.advance(Duration::from_millis(took_ms)) };
-            step_aside(&clock, step).await;
+            throttled_step(&clock, step).await;
             assert_eq!(began.elapsed(), Duration::from_millis(pause_ms));
         }
     }

@@ -100,7 +100,7 @@ pub fn problems(catalog: &Catalog) -> Vec<String> {
 
 /// Whether the backup has no known damage, and all manifests from its full backup on are readable.
 fn is_restorable(catalog: &Catalog, backup: &Backup) -> bool {
-    catalog.lineage(&backup.summary.id).is_ok() && catalog.damage(&backup.summary.id).is_none()
+    catalog.chain_up_to(&backup.summary.id).is_ok() && catalog.damage(&backup.summary.id).is_none()
 }
 
 fn chains(catalog: &Catalog, shows_all: bool) -> String {

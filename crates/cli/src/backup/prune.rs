@@ -51,7 +51,7 @@ pub async fn run(cli: &Cli, arguments: &PruneArgs) -> Result<Exit> {
         if !arguments.confirmation.ask(form, &confirm::Plan { text, document: document.clone() })? {
             return Ok(exit);
         }
-        let deleted = prune::carry_out(&catalog, &plan).await.map_err(failure);
+        let deleted = prune::execute_plan(&catalog, &plan).await.map_err(failure);
         deleted.context("pruning is incomplete; run the command again")?;
         text = format!("deleted {}", total(&plan));
     }

@@ -10,8 +10,8 @@
 use anyhow::Result;
 use holdfast_backup::catalog::Catalog;
 use holdfast_backup::format::format_time;
-use holdfast_backup::prune::record_verdicts;
-use holdfast_backup::verify::{Depth, Fault, Observer, Report, Verdict, verify};
+use holdfast_backup::prune::record_verification;
+use holdfast_backup::verify::{BackupResult, Depth, Fault, Observer, Report, verify};
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 
@@ -38,7 +38,7 @@ pub async fn run(cli: &Cli, arguments: &VerifyArgs) -> Result<Exit> {
     bar.0.finish_and_clear();
     let report = report.map_err(failure)?;
     // Credentials that can only read are enough to verify.
-    let recorded = record_verdicts(&catalog, &report, (!arguments.quick).then(now_ms)).await;
+    let recorded = record_verification(&catalog, &report, (!arguments.quick).then(now_ms)).await;
     let warning = recorded.err().map(|error| format!("the result was not recorded: {error}"));
     // Reports the store's recorded damage and verifications to the cluster of these backups.
     inform::cluster(cli, &catalog).await;
@@ -95,7 +95,7 @@ fn print(report: &Report, depth: Depth) -> Result<()> {
         output::line(&format!("error: {}", fault_text(fault)))?;
     }
     let partial = report.backups.iter().filter(|verdict| verdict.missing_spans > 0);
-    for Verdict { id, missing_spans, .. } in partial.clone() {
+    for BackupResult { id, missing_spans, .. } in partial.clone() {
         output::line(&format!(
             "salvage {id} lacks {}; `holdfast restore --salvage` looks for them in the backups",
             counted(*missing_spans, "range")
@@ -116,7 +116,7 @@ fn print(report: &Report, depth: Depth) -> Result<()> {
 }
 
 /// Returns the line for a backup whose digest was computed.
-pub fn verdict_text(verdict: &Verdict) -> Option<String> {
+pub fn verdict_text(verdict: &BackupResult) -> Option<String> {
     let digest = verdict.digest?;
     let equals = verdict.equals.as_ref().map(|other| format!(", the same as {other}"));
     let (keys, equals) = (counted(digest.entries, "key"), equals.unwrap_or_default());
@@ -124,7 +124,7 @@ pub fn verdict_text(verdict: &Verdict) -> Option<String> {
 }
 
 /// Returns the document for a backup.
-pub fn verdict_json(verdict: &Verdict) -> Value {
+pub fn verdict_json(verdict: &BackupResult) -> Value {
     json!({
         "id": verdict.id,
         "sound": verdict.is_sound,

@@ -19,7 +19,7 @@ use holdfast_backup::create::Job;
 use holdfast_backup::format::Scope;
 use holdfast_backup::recover::{self, Preference, lacks_data};
 use holdfast_backup::restore::{RangeSource, fill_range};
-use holdfast_backup::verdict::Kind;
+use holdfast_backup::verdict::GapKind;
 use holdfast_client::{
     Client, Error, NodeId, RangeRecovery, RecoveryAction, RecoveryOutcome, RecoveryPlan,
     Unrecoverable,
@@ -313,7 +313,7 @@ impl Recovery<'_> {
             Some(_) => "Correct that, or accept it with --allow-partial",
             None => "Add --from STORE to use the backups, or --allow-partial to do without them",
         };
-        let accepts = |kind| *allow_partial || *empty && kind == Kind::Absent;
+        let accepts = |kind| *allow_partial || *empty && kind == GapKind::Absent;
         let required = report.plan.verdict.require(accepts, "the recovery", remedy);
         if let Some(refusal) = required.err().filter(|_| !confirmation.dry_run) {
             self.note(plan.text.trim_end());

@@ -17,7 +17,7 @@ use holdfast_mock::{Node, cluster_map, status};
 use holdfast_model::{ClusterId, ClusterMap, RangeId};
 use holdfast_runtime::net::{Net, RealNet};
 use holdfast_runtime::tls::{
-    ClientAuth, Demands, Files, Keyring, PortRules, Protocol, ServerNet, ServerTls,
+    CertificateRequirements, ClientAuth, Files, Keyring, PortRules, Protocol, ServerNet, ServerTls,
 };
 use holdfast_wire::v1::{self, ErrorCode};
 use tokio::sync::Notify;
@@ -96,7 +96,8 @@ impl Mock {
 
     /// Starts a node that shows the certificate in `folder`, and demands one of its clients.
     pub fn encrypted(folder: &Path) -> Self {
-        let demands = Demands { hosts: vec!["127.0.0.1".to_owned()], is_node: true };
+        let demands =
+            CertificateRequirements { hosts: vec!["127.0.0.1".to_owned()], is_node: true };
         let keyring = Keyring::load(Files::of_node(folder), demands).unwrap();
         let protocols = &[Protocol::Http2];
         let rules =

@@ -43,7 +43,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use holdfast_env::Entropy;
-use holdfast_model::limits::SESSION_UNANSWERED_MAX;
+use holdfast_model::limits::SESSION_UNACKNOWLEDGED_MAX;
 use holdfast_model::{ClientId, KeyspaceId, RangeEpoch, RangeId};
 use holdfast_wire::v1;
 use parking_lot::Mutex;
@@ -337,7 +337,7 @@ impl RangeSession {
             identity,
             opened: OnceCell::new(),
             is_used: AtomicBool::new(false),
-            capacity: Semaphore::new(SESSION_UNANSWERED_MAX),
+            capacity: Semaphore::new(SESSION_UNACKNOWLEDGED_MAX),
             abandoned: AtomicU64::new(0),
             fenced: AtomicU64::new(0),
             window: Mutex::new(VecDeque::new()),
@@ -438,7 +438,7 @@ impl Ticket {
     /// which they were numbered. The lowest of their watermarks holds in every range.
     ///
     /// `None` if there is no ticket, if the identities differ, or if that watermark is too low:
-    /// * A range stores the results from the watermark on, at most [`SESSION_UNANSWERED_MAX`], and
+    /// * A range stores the results from the watermark on, at most [`SESSION_UNACKNOWLEDGED_MAX`], and
     ///   rejects further operations. It cannot have more results than numbers were assigned since.
     /// * An abandoned operation must not overwrite these, so its number must be below the
     ///   watermark.
@@ -457,7 +457,7 @@ impl Ticket {
             end = ticket.first + ticket.count as u64;
             abandoned = abandoned.max(ticket.session.abandoned.load(Ordering::Relaxed));
         }
-        let is_near = end - tag.watermark <= SESSION_UNANSWERED_MAX as u64;
+        let is_near = end - tag.watermark <= SESSION_UNACKNOWLEDGED_MAX as u64;
         (is_near && abandoned < tag.watermark).then_some(tag)
     }
 }
@@ -548,7 +548,7 @@ mod tests {
         let (sessions, slot) = sessions();
         let session = sessions.of_range(KeyspaceId(1), RangeId(1), &slot);
         let open = sessions.begin(&session, 1).await;
-        for _ in 1..SESSION_UNANSWERED_MAX {
+        for _ in 1..SESSION_UNACKNOWLEDGED_MAX {
             drop(sessions.begin(&session, 1).await);
         }
         // All but the first are answered, but the range must remember them because of the first.
@@ -556,7 +556,7 @@ mod tests {
         tokio::pin!(blocked);
         assert!(futures_util::poll!(&mut blocked).is_pending());
         drop(open);
-        assert_eq!(blocked.await.first, SESSION_UNANSWERED_MAX as u64 + 1);
+        assert_eq!(blocked.await.first, SESSION_UNACKNOWLEDGED_MAX as u64 + 1);
     }
 
     #[tokio::test]
@@ -585,7 +585,7 @@ mod tests {
     async fn nothing_is_numbered_that_would_have_to_wait() {
         let (sessions, slot) = sessions();
         let session = sessions.of_range(KeyspaceId(1), RangeId(1), &slot);
-        let open = sessions.begin_now(&session, SESSION_UNANSWERED_MAX).unwrap();
+        let open = sessions.begin_now(&session, SESSION_UNACKNOWLEDGED_MAX).unwrap();
         assert!(sessions.begin_now(&session, 1).is_none());
         drop(open);
         assert!(sessions.begin_now(&session, 1).is_some());

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_backup::catalog::{Catalog, Moment};
-use holdfast_backup::create::{Job, Requested, Source, Timetable};
+use holdfast_backup::catalog::{BackupCut, Catalog};
+use holdfast_backup::create::{Job, ResponseFuture, Source, Timetable};
 use holdfast_backup::format::{Key, Scope};
 use holdfast_backup::restore::{self, Options, Point as RestorePoint, Selection};
 use holdfast_backup::store::MemoryStore;
@@ -105,7 +105,7 @@ impl Restores {
             return Err(backup.error.to_string());
         }
         let mut count = 0;
-        for moment in catalog.moments() {
+        for moment in catalog.backup_cuts() {
             let Some(keyspace) = moment.keyspace(self.client.keyspace_name()) else { continue };
             let snapshot = Snapshot::open(&catalog, moment, keyspace.id).await.map_err(text)?;
             let entries = self.record(&snapshot).await?;
@@ -184,7 +184,7 @@ impl Restores {
     async fn restore(
         &self,
         catalog: &Catalog,
-        moment: Moment<'_>,
+        moment: BackupCut<'_>,
         name: &str,
         ranges: u32,
     ) -> Result<(), String> {
@@ -263,7 +263,7 @@ struct TimedSource {
 }
 
 impl Source for TimedSource {
-    fn cut(&self, request: v1::CutRequest) -> Requested<'_, v1::CutResponse> {
+    fn cut(&self, request: v1::CutRequest) -> ResponseFuture<'_, v1::CutResponse> {
         Box::pin(async move {
             let call = self.recorder.now();
             let cut = self.backups.cut(request).await?;
@@ -272,51 +272,51 @@ impl Source for TimedSource {
         })
     }
 
-    fn read(&self, request: v1::BackupReadRequest) -> Requested<'_, v1::BackupReadResponse> {
+    fn read(&self, request: v1::BackupReadRequest) -> ResponseFuture<'_, v1::BackupReadResponse> {
         Source::read(&self.backups, request)
     }
 
     fn release_marks(
         &self,
         request: v1::ReleaseMarksRequest,
-    ) -> Requested<'_, v1::ReleaseMarksResponse> {
+    ) -> ResponseFuture<'_, v1::ReleaseMarksResponse> {
         Source::release_marks(&self.backups, request)
     }
 
     fn update_schedule(
         &self,
         request: v1::UpdateScheduleRequest,
-    ) -> Requested<'_, v1::UpdateScheduleResponse> {
+    ) -> ResponseFuture<'_, v1::UpdateScheduleResponse> {
         Source::update_schedule(&self.backups, request)
     }
 
-    fn list_schedules(&self) -> Requested<'_, v1::ListSchedulesResponse> {
+    fn list_schedules(&self) -> ResponseFuture<'_, v1::ListSchedulesResponse> {
         Source::list_schedules(&self.backups)
     }
 
     fn claim_schedule(
         &self,
         request: v1::ClaimScheduleRequest,
-    ) -> Requested<'_, v1::ClaimScheduleResponse> {
+    ) -> ResponseFuture<'_, v1::ClaimScheduleResponse> {
         Source::claim_schedule(&self.backups, request)
     }
 
     fn export_users(
         &self,
         request: v1::ExportUsersRequest,
-    ) -> Requested<'_, v1::ExportUsersResponse> {
+    ) -> ResponseFuture<'_, v1::ExportUsersResponse> {
         Source::export_users(&self.backups, request)
     }
 
-    fn current_map(&self) -> Requested<'_, v1::MapResponse> {
+    fn current_map(&self) -> ResponseFuture<'_, v1::MapResponse> {
         Source::current_map(&self.backups)
     }
 
-    fn map(&self) -> Requested<'_, v1::MapResponse> {
+    fn map(&self) -> ResponseFuture<'_, v1::MapResponse> {
         Source::map(&self.backups)
     }
 
-    fn status(&self, node: NodeId) -> Requested<'_, v1::StatusResponse> {
+    fn status(&self, node: NodeId) -> ResponseFuture<'_, v1::StatusResponse> {
         Source::status(&self.backups, node)
     }
 }

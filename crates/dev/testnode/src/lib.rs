@@ -17,7 +17,7 @@ use holdfast_gateway::users::Settings;
 use holdfast_node::config::Sources;
 use holdfast_node::registry::Environment;
 use holdfast_node::versions::NEWEST;
-use holdfast_node::{Encryption, Node, World};
+use holdfast_node::{Encryption, Node, Platform};
 use holdfast_runtime::net::RealNet;
 use holdfast_runtime::{Deadline, Workers, sleep, timeout};
 use tempfile::TempDir;
@@ -87,8 +87,8 @@ pub fn reserve_host() -> Ipv4Addr {
 }
 
 /// Returns the real environment, without TLS or further APIs, and with cheap password hashes.
-pub fn world() -> World {
-    World {
+pub fn world() -> Platform {
+    Platform {
         environment: Environment {
             disk: Arc::new(RealDisk),
             clock: Arc::new(RealClock),

@@ -140,7 +140,7 @@ impl Claims {
     fn add_txn(&mut self, txn: &Txn) {
         // A compare that requires the client to hold a lock of the lock API needs no claim, because
         // it is checked in the log entry that commits the transaction.
-        for Compare { key, end, .. } in txn.compares.iter().filter(|one| !one.names_lock()) {
+        for Compare { key, end, .. } in txn.compares.iter().filter(|one| !one.is_lock_guard()) {
             if end.is_empty() {
                 self.add_key(key, false)
             } else {

@@ -35,7 +35,7 @@ pub enum Error {
     Invalid { what: &'static str },
     /// The state changed during a read of all of it; try again.
     #[error("the state changed while it was being read")]
-    Unsettled,
+    ConcurrentChange,
     /// The caller has cancelled the read.
     #[error("the read was canceled")]
     Canceled,

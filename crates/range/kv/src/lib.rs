@@ -80,7 +80,7 @@ mod transactions;
 mod validate;
 mod write_buffer;
 
-pub use apply::{KeyEighths, fit_wide_reads};
+pub use apply::{KeyEighths, truncate_wide_reads};
 pub use auth::{AuthAccess, AuthRefusal, AuthResponse, AuthStore, AuthUser};
 // A revision from which history is retained for a backup.
 pub use backup_state::KeptMark;
@@ -91,8 +91,8 @@ pub use command::{Command, Envelope, Item, Operation};
 pub use deletion_times::TimeMark;
 // The comparison of replicas.
 pub use digest::{
-    DIFFERENCES_MAX, Descent, Differences, Digester, IndexEntry, Level, LevelReader, MerkleTree,
-    Mismatch, RecordName, RecordSubject, StateSection, Subtree, Subtrees, differing_parts,
+    DIFFERENCES_MAX, Differences, Digester, IndexEntry, Level, LevelReader, MerkleDiff, MerkleTree,
+    Mismatch, RecordName, RecordSubject, StateSection, Subtree, Subtrees, differing_sections,
 };
 pub use entry::{Entry, record_expires_at_ms, record_head_bytes};
 pub use error::Error;
@@ -104,26 +104,26 @@ pub use key_run::{EventPacker, KeyRun, UNPACKED_EVENTS_MAX};
 pub use lineage::{Lineage, SplitOrigin};
 pub use live::{LiveCount, LiveData};
 pub use log::{Applied, ApplyResult, Kind, LogEntry, LogPosition, PerCommand, PerEntry};
-pub use machine::{Seed, StateMachine};
+pub use machine::{SplitSeed, StateMachine};
 pub use outcome::{
-    Across, Alarm, EtcdOutcome, EtcdResult, LeaseDigest, LeaseOutcome, LockGrant, LockOutcome,
-    LockStanding, LockState, Mutation, Outcome, Refusal, Renewal, SplitObstacle, TxnOutcome,
-    TxnResult,
+    Alarm, CrossRangeDetails, EtcdOutcome, EtcdResult, LeaseDigest, LeaseOutcome, LockGrant,
+    LockOutcome, LockOwnerStatus, LockState, Mutation, Outcome, Refusal, Renewal, SplitObstacle,
+    TxnOutcome, TxnResult,
 };
 // Prefetching: decoded entries, the records that they need from the disk, and those once read.
-pub use prefetch::{ColdReads, ColdRecords, Prepared};
+pub use prefetch::{ColdReads, ColdRecords, PreparedEntries};
 pub use range_config::RangeConfig;
 pub use reader::{
     At, BACKUP_PAGE_BYTES_MAX, BackupPage, BackupPart, BackupRequest, ChangesPage, CountPage,
     HistoryHash, KeySet, LeaseInfo, Page, Reader, ScanRequest, SessionStats, SizePage, Versions,
 };
 // The consecutive log entries of one leader in one term.
-pub use runs::{RUNS_MAX, Run};
+pub use runs::{LeaderRun, RUNS_MAX};
 pub use sessions::SESSION_TABLE_BYTES_MAX;
 // The size of the live data (the newest version of each key), and how exact it is.
 pub use tally::{LiveDataSize, Precision};
 // Two-phase commit: the commit record, and the work that a range has prepared.
-pub use transactions::{Decision, Parts, TxnPart};
+pub use transactions::{Decision, PreparedPart, PreparedParts};
 pub use validate::{Invalid, Limits, RENEW_LEASES_MAX, TXN_DEPTH_MAX, validate};
 
 pub type Result<T> = std::result::Result<T, Error>;

@@ -75,8 +75,8 @@ impl LiveCount {
 
     /// Releases the memtables of the state if all of it has been flushed, and returns whether it
     /// has. Has no effect once keys were read.
-    pub fn leave_memory(&mut self) -> bool {
-        self.snapshot.leave_memory()
+    pub fn release_memtables(&mut self) -> bool {
+        self.snapshot.release_memtables()
     }
 
     /// Continues the count until about `bytes_max` bytes were read, not including long values.
@@ -84,7 +84,7 @@ impl LiveCount {
     ///
     /// # Errors
     /// Those of the storage engine, as for [`Reader::lease`](crate::Reader::lease).
-    pub fn read_on(&mut self, bytes_max: usize) -> Result<bool> {
+    pub fn read_more(&mut self, bytes_max: usize) -> Result<bool> {
         let read = self.read_keys(bytes_max);
         self.shared.report_damage(read)
     }

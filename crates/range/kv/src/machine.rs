@@ -30,7 +30,7 @@ use crate::digest::Digester;
 use crate::empty_interval::EmptyInterval;
 use crate::foreign::is_owned;
 use crate::live::LiveCount;
-use crate::prefetch::{PrefetchScope, Prefetched, Prepared};
+use crate::prefetch::{PrefetchScope, Prefetched, PreparedEntries};
 use crate::progress::Progress;
 use crate::reader::{RangeMetadata, Reader, SharedState, first_due_ms};
 use crate::records::{
@@ -54,7 +54,7 @@ use crate::{
 const EXPIRY_REMOVALS_MAX: u64 = 4_096;
 
 /// The first state of the new range (the *child*) in a split, relative to the state of its parent.
-pub struct Seed {
+pub struct SplitSeed {
     pub split: Split,
     /// The writes that turn the parent's state just before the split into the child's. They record
     /// the child's last applied entry and its membership at the split's log index, with term 0 and
@@ -260,9 +260,9 @@ impl StateMachine {
     /// [`LiveCount::read_more`] while entries continue to be applied, then call
     /// [`StateMachine::finish_live_count`]. An earlier count is abandoned. Cost: memory only; the
     /// engine seals its memtable.
-    pub fn count_live(&mut self) -> Option<LiveCount> {
+    pub fn start_live_count(&mut self) -> Option<LiveCount> {
         let config = self.shared.metadata.load().config?;
-        if !self.reader().lacks_count() {
+        if !self.reader().needs_live_count() {
             return None;
         }
         self.live_counts_started += 1;
@@ -275,14 +275,14 @@ impl StateMachine {
 
     /// Installs the result of a count that has read all keys. It is stored with the next entry, and
     /// readers see it at once ([`Reader::live`]).
-    pub fn end_count(&mut self, count: &LiveCount) {
+    pub fn finish_live_count(&mut self, count: &LiveCount) {
         self.progress.tally.end(count.number, &count.found);
         self.has_unstored_count = true;
         self.publish_tally(&self.progress.tally);
     }
 
     /// Stops counting the live data.
-    pub fn forget_live(&mut self) {
+    pub fn stop_live_count(&mut self) {
         self.progress.tally = Tally::default();
         self.publish_tally(&self.progress.tally);
     }
@@ -294,7 +294,7 @@ impl StateMachine {
     ///
     /// # Errors
     /// As [`StateMachine::apply`]; nothing was applied.
-    pub fn prepare(&self, entries: &[LogEntry]) -> Result<Prepared> {
+    pub fn prepare(&self, entries: &[LogEntry]) -> Result<PreparedEntries> {
         self.prepare_for(entries, true)
     }
 
@@ -304,11 +304,11 @@ impl StateMachine {
     ///
     /// # Errors
     /// As [`StateMachine::prepare`].
-    pub fn prepare_without_responses(&self, entries: &[LogEntry]) -> Result<Prepared> {
+    pub fn prepare_without_responses(&self, entries: &[LogEntry]) -> Result<PreparedEntries> {
         self.prepare_for(entries, false)
     }
 
-    fn prepare_for(&self, entries: &[LogEntry], responds: bool) -> Result<Prepared> {
+    fn prepare_for(&self, entries: &[LogEntry], responds: bool) -> Result<PreparedEntries> {
         if self.poisoned {
             return Err(Error::Poisoned);
         }
@@ -322,7 +322,7 @@ impl StateMachine {
         };
         let decoded = (decoded, responds);
         let in_memory = (&self.sessions, &*metadata.transactions.parts);
-        Prepared::new(
+        PreparedEntries::new(
             &self.engine,
             start_point,
             decoded,
@@ -341,7 +341,7 @@ impl StateMachine {
     ///
     /// # Errors
     /// As [`StateMachine::prepare`].
-    pub fn seed(&self, entry: &LogEntry) -> Result<Option<Seed>> {
+    pub fn seed(&self, entry: &LogEntry) -> Result<Option<SplitSeed>> {
         if self.poisoned {
             return Err(Error::Poisoned);
         }
@@ -376,7 +376,7 @@ impl StateMachine {
                 batch.delete(Family::Session, key, birth.index.0, 0);
             }
         }
-        Ok(Some(Seed { split: *entry.split, batch, point }))
+        Ok(Some(SplitSeed { split: *entry.split, batch, point }))
     }
 
     /// Applies committed entries, in log order. Only tests call it: a replica takes the two steps
@@ -405,7 +405,7 @@ impl StateMachine {
     ///
     /// # Panics
     /// If entries were applied since these were prepared.
-    pub fn apply_prepared(&mut self, prepared: Prepared, gate: u64) -> Result<ApplyResult> {
+    pub fn apply_prepared(&mut self, prepared: PreparedEntries, gate: u64) -> Result<ApplyResult> {
         let point = self.progress.applied().point;
         assert_eq!(
             prepared.start_point, point,
@@ -422,12 +422,12 @@ impl StateMachine {
 
     fn apply_decoded(
         &mut self,
-        prepared: Prepared,
+        prepared: PreparedEntries,
         last: LogPosition,
         gate: u64,
     ) -> Result<ApplyResult> {
         prepared.count_lookups();
-        let Prepared { decoded, known, start_point: start, responds, .. } = prepared;
+        let PreparedEntries { decoded, known, start_point: start, responds, .. } = prepared;
         let positions: PerEntry<LogPosition> = decoded.iter().map(|entry| entry.position).collect();
         let (empty, tally) = (take(&mut self.known_empty), take(&mut self.progress.tally));
         let buffer =

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use holdfast_model::{LeaseId, RangeEpoch, Revision, Span};
 
 use crate::auth::{AuthRefusal, AuthResponse};
-use crate::command::{EtcdAlarmKind, PARTS_BYTES_MAX, PARTS_MAX, SpanPoint, Vote};
+use crate::command::{EtcdAlarmKind, PARTS_BYTES_MAX, PARTS_MAX, RangeReadPoint, Vote};
 use crate::{Entry, RangeConfig};
 
 /// The outcome of one item of a command.
@@ -171,22 +171,22 @@ pub struct TxnOutcome {
     /// Whether this is the outcome of a retry, and history no longer has the data for the results.
     pub results_lost: bool,
     /// Present for a transaction of several ranges, and for each of its shares.
-    pub across: Option<Box<Across>>,
+    pub across: Option<Box<CrossRangeDetails>>,
 }
 
 /// The details of a transaction across ranges.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Across {
+pub struct CrossRangeDetails {
     /// The revision of each step, or 0 if it changed nothing. Empty for a single share.
     #[prost(uint64, repeated, tag = "1")]
     pub revisions: Vec<u64>,
     /// A point of each range, which includes the changes.
     #[prost(message, repeated, tag = "2")]
-    pub points: Vec<SpanPoint>,
+    pub points: Vec<RangeReadPoint>,
     /// For a `Decide`, the states on which the shares run, the home's first. A duplicate has those
     /// of the attempt that committed, as far as the session has stored them.
     #[prost(message, repeated, tag = "3")]
-    pub bases: Vec<SpanPoint>,
+    pub bases: Vec<RangeReadPoint>,
     /// Whether the session had a result for this `Decide`. Its own attempt must then be aborted.
     #[prost(bool, tag = "4")]
     pub is_duplicate: bool,
@@ -203,7 +203,7 @@ impl TxnOutcome {
     }
 
     /// Returns a point of each range; none for a transaction of one range.
-    pub fn points(&self) -> &[SpanPoint] {
+    pub fn points(&self) -> &[RangeReadPoint] {
         self.across.as_ref().map_or(&[], |across| &across.points)
     }
 }
@@ -354,7 +354,7 @@ pub struct Renewal {
 
 /// The caller's relation to a lock after its operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LockStanding {
+pub enum LockOwnerStatus {
     /// The caller holds the lock.
     Held {
         /// The fencing token: the revision of the grant. It grows with every grant.
@@ -373,7 +373,7 @@ pub enum LockStanding {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockOutcome {
     /// The caller's relation to the lock.
-    pub standing: LockStanding,
+    pub standing: LockOwnerStatus,
     /// Range time at which the lock or the queue entry expires without a keep-alive, milliseconds;
     /// 0 if the caller has neither.
     pub expires_at_ms: u64,
@@ -548,7 +548,7 @@ pub enum Refusal {
         by: u64,
         /// Whether the item's own attempt must be aborted, since waiting could cause a deadlock.
         /// Otherwise, propose the item again when that part has finished.
-        gives_way: bool,
+        must_abort: bool,
     },
     /// The entry of a `Decide` has another term than its attempt, which is therefore aborted.
     #[error("the leader changed before the transaction was decided")]
@@ -587,7 +587,7 @@ pub enum SplitObstacle {
     TooNarrow,
     /// The range stores a part of a transaction.
     #[error("a transaction across ranges is in progress")]
-    Parts,
+    PreparedParts,
     /// An automatic split could separate the keys of a transaction that has run.
     #[error("keys that a transaction has used without a common {{tag}} could be separated")]
     LooseTransactions,

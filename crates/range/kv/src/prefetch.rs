@@ -37,7 +37,7 @@ use crate::sessions::Sessions;
 use crate::write_buffer::{
     ByteBudget, VALUE_HELD_BYTES_MAX, ValueBudget, Version, decode, detached, interval, newest_of,
 };
-use crate::{Entry, Parts, PerEntry, Result};
+use crate::{Entry, PerEntry, PreparedParts, Result};
 
 /// Maximum number of keys prefetched for one operation on an interval, a lease or the expiry index.
 /// Apply itself reads the rest.
@@ -132,7 +132,7 @@ impl ApplyCost {
 }
 
 /// Entries that are decoded and checked, with the prefetched part of the state they need.
-pub struct Prepared {
+pub struct PreparedEntries {
     pub(crate) decoded: PerEntry<DecodedEntry>,
     pub(crate) known: Prefetched,
     /// The state at which the records were read.
@@ -179,7 +179,7 @@ pub struct ColdRecords {
     cost: ApplyCost,
 }
 
-impl Prepared {
+impl PreparedEntries {
     /// Looks up in memory the records that the decoded entries need.
     pub(crate) fn new(
         engine: &Arc<Engine>,
@@ -187,7 +187,7 @@ impl Prepared {
         (decoded, responds): (PerEntry<DecodedEntry>, bool),
         floors: ExpiryFloors,
         known_empty: &EmptyInterval,
-        (sessions, parts): (&Sessions, &Parts),
+        (sessions, parts): (&Sessions, &PreparedParts),
         scope: PrefetchScope,
     ) -> Result<Self> {
         let budgets = Budgets::default();
@@ -368,7 +368,7 @@ impl<'a> Prefetcher<'a> {
     fn operation(
         &mut self,
         operation: &Operation,
-        parts: &Parts,
+        parts: &PreparedParts,
         floors: ExpiryFloors,
         clock_ms: u64,
     ) -> Result<()> {
@@ -436,7 +436,7 @@ impl<'a> Prefetcher<'a> {
     }
 
     /// A part that is not stored yet was looked up for its `Prepare`, among the same entries.
-    fn finish(&mut self, finish: &Finish, parts: &Parts, clock_ms: u64) -> Result<()> {
+    fn finish(&mut self, finish: &Finish, parts: &PreparedParts, clock_ms: u64) -> Result<()> {
         let Some(part) = parts.get(finish.attempt) else { return Ok(()) };
         // `Finish` searches for the keys whose TTL passed while they were locked.
         self.cost.reads_values |= part.claims.is_overdue(clock_ms);
@@ -470,7 +470,7 @@ impl<'a> Prefetcher<'a> {
         }
         for compare in &txn.compares {
             match compare.end.is_empty() {
-                _ if compare.names_lock() => self.need(Need::Lock(compare.key.clone()))?,
+                _ if compare.is_lock_guard() => self.need(Need::Lock(compare.key.clone()))?,
                 true => self.version(&compare.key, true)?,
                 false => self.interval(&self.known_empty.scan_start(&compare.key), &compare.end)?,
             }
@@ -610,7 +610,7 @@ impl<'a> Prefetcher<'a> {
 
     fn entry_in_memory(&self, key: &Bytes) -> Result<Cached<Option<Record>>> {
         Ok(if self.known.data.len() + self.cold.len() < RESIDENT_KEYS_MAX {
-            self.engine.get_resident(Family::Data, key, self.start_point, detached)?
+            self.engine.get_from_page_cache(Family::Data, key, self.start_point, detached)?
         } else {
             self.engine.get_cached_with(Family::Data, key, self.start_point, detached)?
         })

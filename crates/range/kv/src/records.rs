@@ -47,7 +47,7 @@ use prost::encoding::message;
 
 use crate::arena::Arena;
 use crate::auth::{AuthRecordId, AuthRole, AuthStore, AuthUser};
-use crate::command::{AuthPermission, EtcdAlarmKind, SpanPoint};
+use crate::command::{AuthPermission, EtcdAlarmKind, RangeReadPoint};
 use crate::{Alarm, Error, LiveData, Result};
 
 const FORMAT: u8 = 1;
@@ -481,7 +481,7 @@ pub(crate) struct ResultRecord {
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct VotesRecord {
     #[prost(message, repeated, tag = "1")]
-    pub bases: Vec<SpanPoint>,
+    pub bases: Vec<RangeReadPoint>,
 }
 
 /// The numbers from which an outcome is rebuilt for a retry. Values are read from history.

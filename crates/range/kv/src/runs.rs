@@ -24,7 +24,7 @@ pub const RUNS_MAX: usize = 64;
 
 /// The beginning of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct Run {
+pub struct LeaderRun {
     /// The term of its leader.
     #[prost(uint64, tag = "1")]
     pub term: u64,
@@ -40,7 +40,7 @@ pub struct Run {
     pub fingerprint: u64,
 }
 
-impl Run {
+impl LeaderRun {
     /// Returns the *fingerprint* of a run: a hash of the stamp of its first command, never 0.
     ///
     /// A replica on a rolled-back disk can win the same term twice. Its two runs then have the same
@@ -59,7 +59,7 @@ impl Run {
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct LeaderRuns {
     #[prost(message, repeated, tag = "1")]
-    pub runs: Vec<Run>,
+    pub runs: Vec<LeaderRun>,
 }
 
 impl LeaderRuns {
@@ -79,16 +79,16 @@ impl LeaderRuns {
         let mut runs = self.runs.clone();
         if begins {
             if runs.is_empty() {
-                runs.push(Run::at(previous));
+                runs.push(LeaderRun::at(previous));
             }
-            runs.push(Run::at(position));
+            runs.push(LeaderRun::at(position));
             if crate::audit::checks_invariants() {
                 assert!(runs.is_sorted_by(|a, b| a.first_index < b.first_index), "runs ascend");
             }
             runs.drain(..runs.len().saturating_sub(RUNS_MAX));
         }
         if let (Some(run), Some((stamp_ms, lag_ms))) = (runs.last_mut(), stamp) {
-            run.fingerprint = Run::fingerprint_of(stamp_ms, lag_ms);
+            run.fingerprint = LeaderRun::fingerprint_of(stamp_ms, lag_ms);
         }
         Some(Self { runs })
     }

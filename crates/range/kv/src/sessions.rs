@@ -33,7 +33,7 @@ use bytes::Bytes;
 use holdfast_env::defect;
 use holdfast_lsm::{Engine, Family, ReadPoint};
 use holdfast_model::limits::{
-    REQUEST_DEADLINE_MAX, SESSION_IDLE_MAX, SESSION_UNANSWERED_MAX, SESSIONS_PER_RANGE_MAX,
+    REQUEST_DEADLINE_MAX, SESSION_IDLE_MAX, SESSION_UNACKNOWLEDGED_MAX, SESSIONS_PER_RANGE_MAX,
     SPLITTABLE_FACTOR,
 };
 use holdfast_model::{ClientId, LeaseId, RangeId};
@@ -310,7 +310,7 @@ impl Sessions {
         if seq < watermark {
             return Err(Refusal::SessionStale { watermark });
         }
-        let results_max = self.scaled(SESSION_UNANSWERED_MAX as u64);
+        let results_max = self.scaled(SESSION_UNACKNOWLEDGED_MAX as u64);
         let bytes_max = self.scaled(SESSION_TABLE_BYTES_MAX);
         let known = session.results.get(&seq);
         match known.filter(|_| !defect!(RETRY_APPLIED_AGAIN)) {

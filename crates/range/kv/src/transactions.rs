@@ -31,7 +31,7 @@ use holdfast_lsm::{Engine, Family, ReadPoint};
 use holdfast_model::{LeaseId, Revision};
 use prost::Message;
 
-use crate::command::{Attempt, Operation, PARTS_BYTES_MAX, PARTS_MAX, Share, SpanPoint};
+use crate::command::{Attempt, Operation, PARTS_BYTES_MAX, PARTS_MAX, RangeReadPoint, TxnShare};
 use crate::records::{DECISION, PART, RevisionSample, attempt_key, decode_record};
 use crate::{Claims, Refusal, Result};
 
@@ -44,7 +44,7 @@ const READ_REVISION_SPACING_MS: u64 = 1_000;
 
 /// A share of a transaction that waits for its decision.
 #[derive(Clone, PartialEq, Message)]
-pub struct TxnPart {
+pub struct PreparedPart {
     #[prost(message, required, tag = "1")]
     pub attempt: Attempt,
     /// The hash of the transaction's first key, which identifies the home.
@@ -55,7 +55,7 @@ pub struct TxnPart {
     pub clock_ms: u64,
     /// Its steps. The compares are not stored.
     #[prost(message, required, tag = "4")]
-    pub share: Share,
+    pub share: TxnShare,
     #[prost(message, required, tag = "5")]
     pub claims: Claims,
     /// Hashes of the results that `Prepare` got for the failure and the success branch.
@@ -82,24 +82,24 @@ pub struct Decision {
 
 /// The parts of a range at one moment.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Parts {
-    by_attempt: BTreeMap<u64, Arc<TxnPart>>,
+pub struct PreparedParts {
+    by_attempt: BTreeMap<u64, Arc<PreparedPart>>,
     bytes: usize,
 }
 
 /// The state of a range's transactions.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Transactions {
-    pub parts: Arc<Parts>,
+    pub parts: Arc<PreparedParts>,
     pub decisions: Arc<BTreeMap<u64, Arc<Decision>>>,
     /// The revisions on which shares have recently run, ascending. They are only a hint for the
     /// leader, and are not replicated.
     read_revisions: Vec<RevisionSample>,
 }
 
-impl Parts {
+impl PreparedParts {
     /// Returns the parts, by the ID of their attempt.
-    pub fn iter(&self) -> impl Iterator<Item = &TxnPart> {
+    pub fn iter(&self) -> impl Iterator<Item = &PreparedPart> {
         self.by_attempt.values().map(Arc::as_ref)
     }
 
@@ -119,12 +119,12 @@ impl Parts {
     }
 
     /// Returns the part of the attempt with this ID.
-    pub fn get(&self, attempt: u64) -> Option<&TxnPart> {
+    pub fn get(&self, attempt: u64) -> Option<&PreparedPart> {
         self.by_attempt.get(&attempt).map(Arc::as_ref)
     }
 
     /// Returns the parts whose claims conflict with `claims`.
-    pub fn conflicting(&self, claims: &Claims) -> impl Iterator<Item = &TxnPart> {
+    pub fn conflicting(&self, claims: &Claims) -> impl Iterator<Item = &PreparedPart> {
         self.iter().filter(|part| claims.conflicts(&part.claims))
     }
 
@@ -139,10 +139,10 @@ impl Parts {
         let oldest = self.conflicting(claims).map(|part| part.attempt).min()?;
         // `defect!` is true only if a test enables a seeded bug, in which a younger attempt waits
         // for an older one.
-        let gives_way = own.is_some_and(|own| oldest <= own) && !defect!(YOUNGER_WAITS);
+        let must_abort = own.is_some_and(|own| oldest <= own) && !defect!(YOUNGER_WAITS);
         // Seeded bug: an ordinary write ignores claims.
         let is_ignored = own.is_none() && defect!(WRITE_IGNORES_CLAIM);
-        (!is_ignored).then_some(Refusal::Claimed { by: oldest.id, gives_way })
+        (!is_ignored).then_some(Refusal::Claimed { by: oldest.id, must_abort })
     }
 
     /// Whether a part keeps a key alive whose TTL has passed at range time `clock_ms`.
@@ -156,19 +156,19 @@ impl Parts {
         self.iter().any(|it| it.claims.leases.contains_key(&id.0)) && !defect!(CLAIMED_LEASE_ENDS)
     }
 
-    pub(crate) fn has_capacity_for(&self, part: &TxnPart) -> bool {
+    pub(crate) fn has_capacity_for(&self, part: &PreparedPart) -> bool {
         self.len() < PARTS_MAX && self.bytes + part.encoded_len() <= PARTS_BYTES_MAX
     }
 
     /// Adds a part, unless its attempt has one.
-    pub(crate) fn insert(&mut self, part: &Arc<TxnPart>) {
+    pub(crate) fn insert(&mut self, part: &Arc<PreparedPart>) {
         self.by_attempt.entry(part.attempt.id).or_insert_with(|| {
             self.bytes += part.encoded_len();
             part.clone()
         });
     }
 
-    pub(crate) fn remove(&mut self, attempt: u64) -> Option<Arc<TxnPart>> {
+    pub(crate) fn remove(&mut self, attempt: u64) -> Option<Arc<PreparedPart>> {
         self.by_attempt.remove(&attempt).inspect(|part| self.bytes -= part.encoded_len())
     }
 
@@ -186,7 +186,7 @@ impl Transactions {
             let bound = |attempt| std::ops::Bound::<Bytes>::Included(attempt_key(prefix, attempt));
             engine.scan(Family::Meta, (bound(0), bound(u64::MAX)), point, false)
         };
-        let (mut parts, mut decisions) = (Parts::default(), BTreeMap::new());
+        let (mut parts, mut decisions) = (PreparedParts::default(), BTreeMap::new());
         for found in records(PART)? {
             parts.insert(&Arc::new(decode_record("meta", found?.1.value)?));
         }
@@ -203,7 +203,10 @@ impl Transactions {
 
     /// Records the revision on which a share runs, so that automatic compaction keeps it for a
     /// while.
-    pub fn retain_read_revision(&mut self, SpanPoint { clock_ms, revision, .. }: SpanPoint) {
+    pub fn retain_read_revision(
+        &mut self,
+        RangeReadPoint { clock_ms, revision, .. }: RangeReadPoint,
+    ) {
         self.read_revisions.retain(|sample| is_recent(sample, clock_ms));
         let is_apart = |last: &RevisionSample| {
             clock_ms.saturating_sub(last.clock_ms) >= READ_REVISION_SPACING_MS

@@ -507,7 +507,7 @@ impl<'a> WriteBuffer<'a> {
     pub fn limit_scans(&mut self, records_max: Option<usize>) {
         self.scan_limit = records_max.map(|records_max| -> IsWanted {
             let left = ByteBudget::new(records_max);
-            Arc::new(move || left.try_take(Scan::RECORDS_UNASKED_MAX))
+            Arc::new(move || left.try_take(Scan::RECORDS_PER_CANCEL_CHECK))
         });
     }
 

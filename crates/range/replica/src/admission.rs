@@ -32,7 +32,7 @@ pub struct Admission {
     bytes_max: u64,
     used: AtomicU64,
     /// Whether commands that add data are refused.
-    refuses_growth: AtomicBool,
+    rejects_new_data: AtomicBool,
     /// Bytes reserved for leaders' entries that have not reached the journal yet.
     reserved: AtomicU64,
     /// Whether the start of a wait for journal space was logged, and its end was not.
@@ -49,7 +49,7 @@ impl Admission {
             name,
             bytes_max,
             used: AtomicU64::new(0),
-            refuses_growth: AtomicBool::new(false),
+            rejects_new_data: AtomicBool::new(false),
             reserved: AtomicU64::new(0),
             is_wait_logged: AtomicBool::new(false),
             backlog: Mutex::new(()),
@@ -105,7 +105,7 @@ impl Admission {
     ) -> Option<Reservation> {
         let before = self.reserved.fetch_add(bytes, Ordering::AcqRel);
         let reserved = Reservation { admission: self.clone(), bytes };
-        journal.has_room(before + bytes + reserve).then_some(reserved)
+        journal.has_space_for(before + bytes + reserve).then_some(reserved)
     }
 
     /// Logs a long wait for journal space, once until [`Self::log_end_of_wait`] sees it end.
@@ -118,7 +118,7 @@ impl Admission {
     }
 
     /// Whether replicas accept no entries from their leaders because the journal has no space.
-    pub fn is_waiting_for_room(&self) -> bool {
+    pub fn is_waiting_for_journal_space(&self) -> bool {
         self.is_wait_logged.load(Ordering::Acquire)
     }
 
@@ -133,13 +133,13 @@ impl Admission {
 
     /// Refuses (or admits again) commands that add data, because the disk is nearly full. Deletes,
     /// expiry and compaction continue, since they free space.
-    pub fn refuse_growth(&self, refuse: bool) {
-        self.refuses_growth.store(refuse, Ordering::Relaxed);
+    pub fn reject_new_data(&self, refuse: bool) {
+        self.rejects_new_data.store(refuse, Ordering::Relaxed);
     }
 
     /// Whether commands that add data are refused.
-    pub fn refuses_growth(&self) -> bool {
-        self.refuses_growth.load(Ordering::Relaxed)
+    pub fn rejects_new_data(&self) -> bool {
+        self.rejects_new_data.load(Ordering::Relaxed)
     }
 }
 

@@ -16,7 +16,7 @@
 use std::sync::{Arc, Weak};
 
 use holdfast_env::lock::Mutex;
-use holdfast_journal::{Done, Entry, GroupId, Journal};
+use holdfast_journal::{DurableCallback, Entry, GroupId, Journal};
 use holdfast_runtime::{Handle, spawn_on, yield_now};
 use openraft::storage::IOFlushed;
 use smallvec::SmallVec;
@@ -64,9 +64,9 @@ impl AppendBatcher {
         journal: &Journal,
         group: GroupId,
         entries: &[Entry],
-        done: &mut Option<Done>,
+        done: &mut Option<DurableCallback>,
     ) -> holdfast_journal::Result<()> {
-        journal.append_held(group, entries, done)?;
+        journal.append_deferring_wake(group, entries, done)?;
         match &self.0 {
             // If the channel is full, the writer is about to be woken already.
             Some(batcher) => drop(batcher.held.try_send(())),

@@ -14,7 +14,7 @@ use holdfast_watch::WatchHistory;
 use crate::admission::Admission;
 use crate::append_batcher::AppendBatcher;
 use crate::peers::Peers;
-use crate::split::Relatives;
+use crate::split::SplitHost;
 
 /// The environment and the shared parts of the node that a replica runs on.
 #[derive(Clone)]
@@ -30,7 +30,7 @@ pub struct Deps {
     pub peers: Arc<dyn Peers>,
     /// Access to the other half of a split range (shard) on this node, and to the node's map of all
     /// ranges.
-    pub relatives: Arc<dyn Relatives>,
+    pub split_host: Arc<dyn SplitHost>,
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
     /// Files, for staging snapshots.

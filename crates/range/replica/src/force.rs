@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_env::defect;
-use holdfast_journal::{Done, Entry, GroupId, Journal, LogPosition};
+use holdfast_journal::{DurableCallback, Entry, GroupId, Journal, LogPosition};
 use holdfast_kv::command::Split;
 use holdfast_kv::{Command, Envelope, Operation, Reader};
 use holdfast_model::{NodeId, RangeId, ReplicaId, Span};
@@ -39,7 +39,7 @@ use crate::split::seed::SEARCH_BYTES_MAX;
 
 /// The change that [`Replica::open_forced`] makes to a log.
 #[derive(Clone, Debug)]
-pub struct Force {
+pub struct ForcedRecovery {
     /// The lowest term of the new entries. A higher one is taken if the replica has seen this one.
     pub term: u64,
     /// The commands that are applied after the old log, and before anything is served.
@@ -224,7 +224,7 @@ fn last_stamp(journal: &Journal, group: GroupId, health: &Health, reader: &Reade
 /// Appends the commands and the new membership to the log of a replica that is being opened, and
 /// marks the whole log as committed. The entries are durable when this returns.
 pub(crate) async fn append(
-    force: Force,
+    force: ForcedRecovery,
     (group, node): (GroupId, NodeId),
     deps: &Deps,
     (applied, reader): (Option<holdfast_kv::LogPosition>, Reader),
@@ -288,7 +288,9 @@ fn entries(
 }
 
 /// Waits until the record that `submit` passes to the journal is durable.
-async fn durably(submit: impl FnOnce(Done) -> holdfast_journal::Result<()>) -> Result<()> {
+async fn durably(
+    submit: impl FnOnce(DurableCallback) -> holdfast_journal::Result<()>,
+) -> Result<()> {
     let (done, durable) = oneshot::channel();
     submit(Box::new(move |result| drop(done.send(result)))).map_err(Error::Journal)?;
     let result = durable.await.map_err(|_| Error::Stopped("the journal has stopped".into()))?;

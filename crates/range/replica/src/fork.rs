@@ -31,7 +31,7 @@ use std::sync::Arc;
 
 use holdfast_env::lock::Mutex;
 use holdfast_journal::{GroupId, Journal, LogPosition};
-use holdfast_kv::{Envelope, RUNS_MAX, Reader, Run};
+use holdfast_kv::{Envelope, LeaderRun, RUNS_MAX, Reader};
 use holdfast_model::NodeId;
 use holdfast_wire::peer::v1::{self as peer, LogRun};
 use prost::Message;
@@ -109,7 +109,7 @@ impl ForkDetector {
             last = before.and_then(|index| self.journal.position(self.group, index));
         }
         let mut next_index = None;
-        for Run { term, leader, first_index, fingerprint } in applied.into_iter().rev() {
+        for LeaderRun { term, leader, first_index, fingerprint } in applied.into_iter().rev() {
             let last_index = next_index.replace(first_index).map_or(first_index, |next| next - 1);
             runs.push(LogRun { term, leader, first_index, last_index, fingerprint });
         }
@@ -179,7 +179,7 @@ impl ForkDetector {
     /// Returns the last committed entry, for a candidate to look for in its own log.
     pub(crate) fn committed_run(&self) -> Option<LogRun> {
         let committed = self.committed()?;
-        let is_its = |run: &&Run| (run.term, run.leader) == leader_of(committed);
+        let is_its = |run: &&LeaderRun| (run.term, run.leader) == leader_of(committed);
         let fingerprint = self.reader.runs().iter().find(is_its).map_or(0, |run| run.fingerprint);
         Some(LogRun { fingerprint, ..run_of(committed) })
     }
@@ -291,7 +291,7 @@ impl ForkDetector {
             let payload = codec::decode_payload(self.read(index)?.payload).ok()?;
             if let Payload::Normal(encoded) = payload {
                 let envelope = Envelope::decode(encoded.0).ok()?;
-                return Some(Run::fingerprint_of(envelope.stamp_ms, envelope.lag_ms));
+                return Some(LeaderRun::fingerprint_of(envelope.stamp_ms, envelope.lag_ms));
             }
         }
         None

@@ -30,7 +30,7 @@ const LAG_BYTES_MAX: u64 = 64 << 20;
 const SAMPLED_KEYS: usize = 256;
 
 /// A replica of this node, with its descriptors and its storage.
-pub struct Hosted {
+pub struct HostedReplica {
     pub group: GroupId,
     /// The stored description from which the replica was created.
     pub descriptor: ReplicaDescriptor,
@@ -44,13 +44,13 @@ pub struct Hosted {
     pub journal: Arc<Journal>,
 }
 
-impl fmt::Debug for Hosted {
+impl fmt::Debug for HostedReplica {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Hosted").field("group", &self.group).finish_non_exhaustive()
     }
 }
 
-impl Hosted {
+impl HostedReplica {
     /// Whether this replica leads its range, as far as it knows.
     pub fn leads(&self) -> bool {
         self.replica.leader().role == Role::Leader

@@ -245,7 +245,7 @@ impl Replica {
             let incoming = self.incoming(header)?;
             let area = self.inner.staging.clone();
             let pool = area.pool().clone();
-            let offered = pool.run_if_room(move || area.offer(&incoming.manifest)).await;
+            let offered = pool.try_run(move || area.offer(&incoming.manifest)).await;
             let files = offered.map_err(|e| Error::Stopped(e.to_string()))??;
             Ok(peer::SnapshotOffer { files })
         })

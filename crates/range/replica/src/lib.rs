@@ -80,17 +80,17 @@ mod unapplied;
 
 pub use admission::{Admission, Permit};
 pub use append_batcher::AppendBatcher;
-pub use contention::{ClaimWait, DecisionHold, Recheck, Waited};
+pub use contention::{AuthRecheck, ClaimWait, ClaimWaitResult, DecisionHold};
 pub use deps::{ApplyPools, BULK_THREADS, BadSectorHook, Deps, FatalHook};
 pub use error::{Error, ProposeError, ReadError, Result};
-pub use force::{Force, highest_term};
+pub use force::{ForcedRecovery, highest_term};
 pub use health::Failure;
 pub use holdfast_journal::GroupId;
 pub use holdfast_lsm::DefragmentState;
 pub use holdfast_watch::{
     HubItem, LockWaiter, MemorySlots, WatchError, WatchFilter, WatchHistory, WatchStream,
 };
-pub use hosted::{Hosted, role_name};
+pub use hosted::{HostedReplica, role_name};
 pub use inbound::SnapshotReceiver;
 pub use leadership::{LeaderInfo, ReplicationState, Role};
 pub use membership::MembershipInfo;
@@ -102,13 +102,15 @@ pub use peers::{
     PeerAddress, PeerError, Peers, SESSION_REQUESTS_MAX, Session, SnapshotPermit, SnapshotSource,
 };
 pub use probes::ProbeBudget;
-pub use proposer::{Committed, Gate, MarkError, Marked, PendingMark, ends_transactions, grows};
+pub use proposer::{
+    Committed, CutGate, MarkError, Marked, PendingMark, adds_data, ends_transactions,
+};
 pub use raft::transfers::SnapshotProgress;
 pub use read::{ReadLevel, ReadRequest, ReadView, StalenessBound};
 pub use renewals::Renewed;
 pub use replica::Replica;
-pub use split::Relatives;
-pub use split::child::Heritage;
-pub use split::seed::{Seeding, StagedSeed};
+pub use split::SplitHost;
+pub use split::child::InheritedState;
+pub use split::seed::{SeedAttempt, StagedSeed};
 pub use status::Status;
 pub use traffic::LogTraffic;

@@ -9,20 +9,20 @@ use holdfast_kv::{LiveCount, StateMachine};
 use crate::replica::Replica;
 
 impl Replica {
-    /// Begins to count the live data; see [`StateMachine::count_live`]. `None` if it is counted
+    /// Begins to count the live data; see [`StateMachine::start_live_count`]. `None` if it is counted
     /// already, or if the replica has no configuration yet or has stopped.
-    pub fn count_live(&self) -> Option<LiveCount> {
-        self.inner.state.with(StateMachine::count_live).ok().flatten()
+    pub fn start_live_count(&self) -> Option<LiveCount> {
+        self.inner.state.with(StateMachine::start_live_count).ok().flatten()
     }
 
     /// Stores the result of a count that has read all keys.
-    pub fn end_count(&self, count: &LiveCount) {
+    pub fn finish_live_count(&self, count: &LiveCount) {
         // A replica that has stopped needs no size.
-        let _ = self.inner.state.with(|state| state.end_count(count));
+        let _ = self.inner.state.with(|state| state.finish_live_count(count));
     }
 
     /// Stops maintaining the count.
-    pub fn forget_live(&self) {
-        let _ = self.inner.state.with(StateMachine::forget_live);
+    pub fn stop_live_count(&self) {
+        let _ = self.inner.state.with(StateMachine::stop_live_count);
     }
 }

@@ -105,7 +105,7 @@ pub trait Peers: Send + Sync + 'static {
     }
 
     /// Waits for a permit to send a snapshot. Few are sent at a time, in the order of the requests.
-    fn snapshot_turn(&self) -> BoxFuture<'static, SnapshotPermit> {
+    fn acquire_snapshot_permit(&self) -> BoxFuture<'static, SnapshotPermit> {
         Box::pin(async { SnapshotPermit::default() })
     }
 

@@ -11,13 +11,13 @@
 //! * Deleting a key interval counts as many keys as such deletions have removed lately.
 //! * An etcd transaction whose limit on deleted keys was raised counts that limit, `bulk_keys_max`.
 //! * A step of two-phase commit counts like an interval if this range's steps of the transaction,
-//!   its `Share`, delete one. `Parts` holds the prepared shares until `Finish` runs them.
+//!   its `TxnShare`, delete one. `PreparedParts` holds the prepared shares until `Finish` runs them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use holdfast_kv::command::{EtcdOperation, EtcdTxn, Operation, Share, Txn, TxnOperation};
-use holdfast_kv::{Command, EtcdResult, Outcome, Parts, Reader, TxnResult};
+use holdfast_kv::command::{EtcdOperation, EtcdTxn, Operation, Txn, TxnOperation, TxnShare};
+use holdfast_kv::{Command, EtcdResult, Outcome, PreparedParts, Reader, TxnResult};
 use holdfast_lsm::Cached;
 use holdfast_model::LeaseId;
 use holdfast_model::limits::RANGE_DELETE_KEYS_MAX;
@@ -102,19 +102,19 @@ pub(crate) async fn read_keys_removed(
         )
     };
     // If the pool's queue is full or the read fails, a fixed guess is used.
-    reads.run_if_room(read).await.ok().flatten().unwrap_or(KEYS_PER_ENTRY_MAX / 8)
+    reads.try_run(read).await.ok().flatten().unwrap_or(KEYS_PER_ENTRY_MAX / 8)
 }
 
 /// Returns the sum over all operations; `None` if `attached` does not know the keys of some lease.
 /// `parts` returns the prepared transactions, and `of_interval` is the estimate for one interval.
 fn sum(
     command: &Command,
-    parts: impl Fn() -> Arc<Parts>,
+    parts: impl Fn() -> Arc<PreparedParts>,
     of_interval: u64,
     attached: impl Fn(LeaseId) -> Option<u64>,
 ) -> Option<u64> {
     let operations = command.items.iter().filter_map(|item| item.operation.as_ref());
-    let of_share = |share: Option<&Share>| {
+    let of_share = |share: Option<&TxnShare>| {
         if share.is_some_and(|share| removes_interval(&share.txn)) { of_interval } else { 0 }
     };
     let mut removed = operations.map(|operation| match operation {

@@ -194,10 +194,10 @@ impl Sleep {
     }
 
     /// Notes a message of the leader: a shared heartbeat if `is_quiescent`, or else one of its own.
-    pub(crate) fn note_leader(&self, is_calm: bool) {
+    pub(crate) fn note_leader(&self, is_quiescent: bool) {
         // Read first, since every append comes here.
-        if self.is_leader_idle() != is_calm {
-            self.is_leader_idle.store(is_calm, Ordering::Release);
+        if self.is_leader_idle() != is_quiescent {
+            self.is_leader_idle.store(is_quiescent, Ordering::Release);
         }
     }
 
@@ -207,7 +207,7 @@ impl Sleep {
     }
 
     /// Whether this replica leads and sleeps, or follows a leader that does.
-    pub(crate) fn is_calm(&self) -> bool {
+    pub(crate) fn is_quiescent(&self) -> bool {
         // One that was elected in place of a leader that slept has not heard from another since.
         self.is_asleep() || self.is_leader_idle() && !self.network.leadership.is_leader()
     }

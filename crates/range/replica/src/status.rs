@@ -122,8 +122,8 @@ impl Replica {
     /// Returns the time since the last command that is applied here, as far as this replica knows;
     /// [`Duration::MAX`] if there is none. Changes of members are not commands. Cost: some short
     /// locks.
-    pub fn unwritten_for(&self) -> Duration {
-        self.inner.leadership.unwritten_for()
+    pub fn time_since_last_write(&self) -> Duration {
+        self.inner.leadership.time_since_last_write()
     }
 
     /// Whether every other member has acknowledged this leader lately. A member's matched index

@@ -21,9 +21,9 @@ use crate::filter::WatchFilter;
 
 /// Values of this size or more are not copied out of their log entry. That entry holds little else,
 /// since this is half the maximum size of an entry with several commands.
-pub const HELD_IN_PLACE_BYTES: usize = 512 << 10;
+pub const ZERO_COPY_BYTES_MIN: usize = 512 << 10;
 /// A revision of this size or more is large.
-const LARGE_BYTES: usize = HELD_IN_PLACE_BYTES;
+const LARGE_BYTES: usize = ZERO_COPY_BYTES_MIN;
 /// Longest value that is never omitted, bytes.
 const SHORT_BYTES_MAX: usize = 4 << 10;
 /// Maximum size of the previous versions in the events of one revision, bytes: that of a response.
@@ -103,7 +103,7 @@ impl BufferedEvents {
                 let found = reader.get(key, At::Revision(at))?;
                 // Another version is there only if a snapshot has just replaced the state.
                 let found = found.filter(|found| found.revision == at);
-                event.entry = found.ok_or(Error::Unsettled)?;
+                event.entry = found.ok_or(Error::ConcurrentChange)?;
             }
         }
         if filter.previous {
@@ -180,7 +180,7 @@ fn detached(revision: Revision, events: &[Event]) -> RevisionEvents {
 
 fn detached_entry(entry: &Entry) -> Entry {
     let copy = |bytes: &Bytes| {
-        if bytes.len() < HELD_IN_PLACE_BYTES {
+        if bytes.len() < ZERO_COPY_BYTES_MIN {
             Bytes::copy_from_slice(bytes)
         } else {
             bytes.clone()
@@ -202,7 +202,7 @@ mod tests {
 
     #[test]
     fn what_waits_for_a_watcher_does_not_keep_the_entry_alive_it_came_in() {
-        let entry = Bytes::from(vec![7; 2 * HELD_IN_PLACE_BYTES]);
+        let entry = Bytes::from(vec![7; 2 * ZERO_COPY_BYTES_MIN]);
         let stored = Entry { key: entry.slice(..3), value: entry.slice(3..99), ..Entry::default() };
         let revision = put(stored.clone(), Previous::Loaded(Some(stored.clone())));
         drop(stored);

@@ -26,7 +26,7 @@ mod hub;
 mod memory_slots;
 mod shared;
 
-pub use buffered_events::HELD_IN_PLACE_BYTES;
+pub use buffered_events::ZERO_COPY_BYTES_MIN;
 pub use error::WatchError;
 pub use filter::WatchFilter;
 pub use history::{ReplicaHistory, WatchHistory};

@@ -12,9 +12,9 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use holdfast_gateway::api::{ApiError, Call, Gateway};
+use holdfast_gateway::api::{ApiError, CallContext, Gateway};
 use holdfast_gateway::audit::Steps;
-use holdfast_gateway::{answer_by, origin};
+use holdfast_gateway::{origin, response_deadline};
 use holdfast_runtime::net::{ConnectionInfo, Net};
 use holdfast_wire::v1::TransferLeaderRequest;
 use serde::{Deserialize, Serialize};
@@ -88,7 +88,7 @@ impl Console {
 
     /// Returns the node's gateway, and the caller's identity and deadline. Rejects a request that a
     /// page of another origin has sent.
-    fn admit(&self, head: &Parts) -> Result<(&Gateway, Call), Problem> {
+    fn admit(&self, head: &Parts) -> Result<(&Gateway, CallContext), Problem> {
         let starting = || Problem::of(StatusCode::SERVICE_UNAVAILABLE, "the node is starting");
         let gateway = self.node.get().ok_or_else(starting)?;
         origin::check(&head.headers, &head.uri, |name| gateway.has_name(name))
@@ -96,9 +96,9 @@ impl Console {
         let authorization = head.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
         let identity = gateway.caller(head.extensions.get::<ConnectionInfo>(), authorization);
         // The default time limit, less a margin for sending the response.
-        let deadline = answer_by(gateway.limits().deadline(None));
+        let deadline = response_deadline(gateway.limits().deadline(None));
         // `direct: false` allows forwarding to other nodes.
-        Ok((gateway, Call { identity, deadline, direct: false }))
+        Ok((gateway, CallContext { identity, deadline, direct: false }))
     }
 
     async fn document(&self, head: &Parts, document: Document) -> Result<Response, Problem> {

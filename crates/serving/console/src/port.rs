@@ -19,7 +19,7 @@ use axum::http::{Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt;
 use futures_util::future::Either;
-use holdfast_gateway::Lingering;
+use holdfast_gateway::DrainingBody;
 use holdfast_runtime::net::{BoxFuture, ConnectionInfo, Listener, Stream};
 use holdfast_runtime::{Stop, Tasks, sleep, timeout};
 use hyper::body::{Frame, Incoming, SizeHint};
@@ -146,9 +146,9 @@ async fn serve_connection(
 ) -> hyper::Result<()> {
     let connection_info = stream.info();
     let service = service_fn(move |request: hyper::Request<Incoming>| {
-        // If the request is rejected early, `Lingering` still drains its body, so that the client
+        // If the request is rejected early, `DrainingBody` still drains its body, so that the client
         // gets the response instead of a connection reset.
-        let request = Lingering::wrap(request);
+        let request = DrainingBody::wrap(request);
         pages.respond(request.map(|body| Body::new(TimedBody::of(body))), connection_info.clone())
     });
     let stream = TokioIo::new(TimedStream { stream, idle_timer: IdleTimer::default() });
@@ -229,12 +229,12 @@ impl AsyncWrite for TimedStream {
 
 /// The body of a request, which has to arrive without long pauses.
 struct TimedBody {
-    body: Lingering<Incoming>,
+    body: DrainingBody<Incoming>,
     idle_timer: IdleTimer,
 }
 
 impl TimedBody {
-    fn of(body: Lingering<Incoming>) -> Self {
+    fn of(body: DrainingBody<Incoming>) -> Self {
         Self { body, idle_timer: IdleTimer::default() }
     }
 }

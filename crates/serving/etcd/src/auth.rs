@@ -13,7 +13,9 @@ use std::net::IpAddr;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use holdfast_gateway::api::{ApiResponse, Operation, Password, RequiredRole, note_open_password};
+use holdfast_gateway::api::{
+    ApiResponse, Operation, Password, RequiredRole, warn_of_plaintext_password,
+};
 use holdfast_kv::command::{
     AuthEnable, AuthName, AuthPermission, AuthRoleGrant, AuthRoleRevoke, AuthUserAdd,
     AuthUserChangePassword, AuthUserRole, EtcdAuth, EtcdAuthChange as Change,
@@ -54,7 +56,7 @@ type Reply<T> = Result<Response<T>, Status>;
 impl auth_server::Auth for Service {
     async fn auth_enable(&self, request: Request<AuthEnableRequest>) -> Reply<AuthEnableResponse> {
         // A random key with which the keyspace signs its tokens.
-        let token_key = self.gateway.draw_token_key();
+        let token_key = self.gateway.generate_token_key();
         let change = Change::Enable(AuthEnable { token_key });
         // Applies the change through Raft. `respond` does the same for results with more than a
         // header.
@@ -86,7 +88,7 @@ impl auth_server::Auth for Service {
         let started = self.gateway.now();
         let context = self.context(&request)?;
         // Warns, once, if the password came from another machine without TLS.
-        plaintext_remote(request.extensions()).into_iter().for_each(note_open_password);
+        plaintext_remote(request.extensions()).into_iter().for_each(warn_of_plaintext_password);
         let AuthenticateRequest { name, password } = request.into_inner();
         let result = async {
             let password = Password::new(password);
@@ -300,7 +302,7 @@ impl Service {
         password: String,
     ) -> Result<Bytes, Status> {
         let context = self.context(request)?;
-        plaintext_remote(request.extensions()).into_iter().for_each(note_open_password);
+        plaintext_remote(request.extensions()).into_iter().for_each(warn_of_plaintext_password);
         let hashed = async {
             let call = &context.call;
             let keyspace = &context.keyspace;

@@ -2,7 +2,7 @@
 //!
 //! Each etcd keyspace looks like a separate etcd cluster. A request selects its keyspace with the
 //! header `holdfast-keyspace`, or else gets that of its connection or port. Its [`RequestContext`]
-//! holds that keyspace and the gateway's [`Call`]: the caller's identity and the deadline.
+//! holds that keyspace and the gateway's [`CallContext`]: the caller's identity and the deadline.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,8 @@ use futures_util::future::{self, Either};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt};
 use holdfast_gateway::api::{
-    ApiError, Call, EtcdRead, Gateway, Header, Operation, ReadLevel, ReadOptions, RequiredRole,
+    ApiError, CallContext, EtcdRead, Gateway, Header, Operation, ReadLevel, ReadOptions,
+    RequiredRole,
 };
 use holdfast_grpc::{identity, timeout};
 use holdfast_model::{KeyspaceId, KeyspaceKind};
@@ -46,7 +47,7 @@ pub struct Service {
 /// The caller, deadline and keyspace of a request.
 #[derive(Clone, Debug)]
 pub(crate) struct RequestContext {
-    pub call: Call,
+    pub call: CallContext,
     pub keyspace: String,
     /// Whether the request itself specifies the keyspace; otherwise it is that of the port.
     pub names_keyspace: bool,
@@ -94,7 +95,7 @@ impl Service {
         let time = timeout(metadata).map_err(|error| error_of(&error))?;
         let names_keyspace = metadata.contains_key(KEYSPACE_HEADER);
         let keyspace = self.keyspace_of(metadata, extensions).to_owned();
-        let call = Call {
+        let call = CallContext {
             identity: identity(&self.gateway, metadata, extensions),
             deadline: Deadline::after(self.gateway.limits().deadline(time)),
             // The request may be forwarded to another node.
@@ -132,7 +133,7 @@ impl Service {
 
     /// Rejects a keyspace that is known to be *native*, that is, made for Holdfast's own API.
     /// Writes there do not give etcd's guarantees.
-    fn check_kind(&self, call: &Call, keyspace: &str) -> Result<(), Status> {
+    fn check_kind(&self, call: &CallContext, keyspace: &str) -> Result<(), Status> {
         match self.gateway.kind_for(call, keyspace) {
             Some(KeyspaceKind::Native) => {
                 let text = format!("keyspace {keyspace:?} is not an etcd keyspace");

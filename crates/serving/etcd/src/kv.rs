@@ -68,7 +68,7 @@ impl kv_server::Kv for Service {
         let context = self.context(&request)?;
         let read = read_options(request.get_ref().serializable);
         let range = request::lone_range(request.into_inner())?;
-        if !range.comes_sorted() {
+        if !range.is_in_scan_order() {
             return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
         }
         if range.is_filtered() {
@@ -198,7 +198,7 @@ impl Service {
     /// Wraps the response to a write, which may contain previous values. A large one reserves
     /// memory if any is free, but is sent in any case.
     fn write_reply<T: Message>(&self, context: &RequestContext, response: T) -> Reply<T> {
-        let held = self.gateway.hold_written(&context.keyspace, response.encoded_len());
+        let held = self.gateway.reserve_write_response(&context.keyspace, response.encoded_len());
         Reply::InMemory(response, held)
     }
 
@@ -220,7 +220,7 @@ impl Service {
         };
         if range.revision <= 0 && attempt.as_ref().is_err_and(RequestError::is_compacted) {
             // A compaction has come between two reads of the newest revision.
-            read.is_admitted = true;
+            read.passed_rate_limit = true;
             attempt = self
                 .read_once(
                     &self.with_renewed_deadline(context),
@@ -238,7 +238,7 @@ impl Service {
             Err(failure) => return Err(failure),
         }
         // The rate limit has admitted the first attempt, and charged for it.
-        read.is_admitted = true;
+        read.passed_rate_limit = true;
         Box::pin(self.run_large(context, &single_range_txn(range), Some(read), response_kind)).await
     }
 
@@ -252,7 +252,7 @@ impl Service {
     ) -> Result<Option<Reply<RangeResponse>>, RequestError> {
         let (header, outcome) =
             self.run(context, single_range_txn(range), Some(read.clone())).await?;
-        let Ok(held) = self.gateway.hold_read(&context.keyspace, bytes_of(&outcome)) else {
+        let Ok(held) = self.gateway.try_reserve_read(&context.keyspace, bytes_of(&outcome)) else {
             return Ok(None);
         };
         let result = self.response_builder(context).range(&header, outcome);
@@ -269,7 +269,9 @@ impl Service {
     ) -> Result<Reply<TxnResponse>, RequestError> {
         match self.run(context, txn.clone(), Some(read.clone())).await {
             Ok((header, outcome)) => {
-                if let Ok(held) = self.gateway.hold_read(&context.keyspace, bytes_of(&outcome)) {
+                if let Ok(held) =
+                    self.gateway.try_reserve_read(&context.keyspace, bytes_of(&outcome))
+                {
                     return Ok(Reply::InMemory(
                         self.response_builder(context).txn(&header, outcome),
                         held,
@@ -280,7 +282,7 @@ impl Service {
             Err(failure) => return Err(failure),
         }
         // As for a range. Nothing of the first result stays in memory meanwhile.
-        read.is_admitted = true;
+        read.passed_rate_limit = true;
         Box::pin(self.run_large(context, &txn, Some(read), ResponseKind::Txn)).await
     }
 

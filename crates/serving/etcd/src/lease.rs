@@ -189,7 +189,9 @@ impl Service {
         keys: bool,
     ) -> Result<(LeaseTimeToLiveResponse, Option<HeldReservation>), RequestError> {
         let found = match lease_id(id) {
-            Ok(lease) => self.gateway.look(&context.call, &context.keyspace, lease, keys).await?,
+            Ok(lease) => {
+                self.gateway.get_lease(&context.call, &context.keyspace, lease, keys).await?
+            }
             Err(_) => {
                 self.check_role(context, RequiredRole::User).await?;
                 ApiResponse { header: self.header_now(context).await?, value: None }
@@ -231,8 +233,11 @@ impl Service {
                 break header;
             }
             if reservation.is_none() {
-                reservation =
-                    Some(self.gateway.answer_room(&context.keyspace, context.call.deadline).await?);
+                reservation = Some(
+                    self.gateway
+                        .reserve_max_response(&context.keyspace, context.call.deadline)
+                        .await?,
+                );
             }
         };
         let held = reservation.map(|reservation| reservation.keep(found.len() * LISTED_BYTES));

@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use holdfast_gateway::api::{ApiError, Header, Items, Watch, WatchItem};
+use holdfast_gateway::api::{ApiError, ApiStream, Header, Watch, WatchItem};
 use holdfast_kv::command::{
     Comparison, EtcdCompare, EtcdDelete, EtcdOperation, EtcdOrder, EtcdPut, EtcdRange, EtcdSort,
     EtcdStep, EtcdTarget, EtcdTxn,
@@ -229,7 +229,7 @@ pub(crate) enum Watched {
 
 /// A stream of single changes.
 pub(crate) struct EventStream {
-    items: Items<WatchItem>,
+    items: ApiStream<WatchItem>,
     waiting: VecDeque<(Header, Event)>,
 }
 

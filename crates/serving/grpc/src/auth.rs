@@ -4,7 +4,7 @@
 //! another node. The gateway routes the request, and `Service::done` counts the result in the
 //! metrics. `Service::administer` does all three.
 
-use holdfast_gateway::api::{Operation, Password, note_open_password};
+use holdfast_gateway::api::{Operation, Password, warn_of_plaintext_password};
 use holdfast_runtime::net::ConnectionInfo;
 use holdfast_wire::v1::{self, change_users_request::Change};
 use tonic::{Request, Response, Status, async_trait};
@@ -73,6 +73,6 @@ fn warn_if_plaintext<T>(request: &Request<T>) {
     let Some(connection) = request.extensions().get::<ConnectionInfo>() else { return };
     let from = connection.remote.ip().to_canonical();
     if !connection.is_encrypted && !from.is_loopback() {
-        note_open_password(from);
+        warn_of_plaintext_password(from);
     }
 }

@@ -1,17 +1,19 @@
 //! The start and end of every gRPC request.
 //!
-//! At the start, the request's metadata becomes the gateway's [`Call`]: the caller's identity and
+//! At the start, the request's metadata becomes the gateway's [`CallContext`]: the caller's identity and
 //! the deadline. At the end, the result is counted in the metrics and converted for tonic.
 //!
-//! The *gateway* is the part of a node that routes requests to replicas. `answer_by` sets the
+//! The *gateway* is the part of a node that routes requests to replicas. `response_deadline` sets the
 //! deadline slightly before the caller's, so that an error still arrives in time. A *tenant* is an
 //! etcd keyspace with its own CA.
 
 use std::time::Duration;
 
-use holdfast_gateway::answer_by;
-use holdfast_gateway::api::{ApiError, Call, Gateway, HeldReservation, Operation, ReadLevel};
+use holdfast_gateway::api::{
+    ApiError, CallContext, Gateway, HeldReservation, Operation, ReadLevel,
+};
 use holdfast_gateway::auth::Identity;
+use holdfast_gateway::response_deadline;
 use holdfast_runtime::net::ConnectionInfo;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName};
@@ -29,23 +31,27 @@ static TIMEOUT_HEADER: HeaderName = HeaderName::from_static("grpc-timeout");
 const TIMEOUT_DIGITS_MAX: usize = 8;
 
 impl Service {
-    /// Builds the [`Call`] of a request. A `direct` request is not forwarded to another node.
-    pub(super) fn call<T>(&self, request: &Request<T>, direct: bool) -> Result<Call, ApiError> {
+    /// Builds the [`CallContext`] of a request. A `direct` request is not forwarded to another node.
+    pub(super) fn call<T>(
+        &self,
+        request: &Request<T>,
+        direct: bool,
+    ) -> Result<CallContext, ApiError> {
         let requested = timeout(request.metadata())?;
         // `ends` describes the connection, including the client's certificate.
         let ends = self.ends.as_ref().or_else(|| request.extensions().get());
-        Ok(Call {
+        Ok(CallContext {
             identity: self.gateway.caller(ends, token_header(request.metadata())),
-            deadline: answer_by(self.gateway.limits().deadline(requested)),
+            deadline: response_deadline(self.gateway.limits().deadline(requested)),
             direct,
         })
     }
 
-    /// Builds the [`Call`] of a request that waits for as long as its caller does. Neither the
+    /// Builds the [`CallContext`] of a request that waits for as long as its caller does. Neither the
     /// default deadline nor the maximum applies to it.
-    pub(super) fn waiting_call<T>(&self, request: &Request<T>) -> Result<Call, ApiError> {
-        let deadline = answer_by(timeout(request.metadata())?.unwrap_or(Duration::MAX));
-        Ok(Call { deadline, ..self.call(request, false)? })
+    pub(super) fn waiting_call<T>(&self, request: &Request<T>) -> Result<CallContext, ApiError> {
+        let deadline = response_deadline(timeout(request.metadata())?.unwrap_or(Duration::MAX));
+        Ok(CallContext { deadline, ..self.call(request, false)? })
     }
 
     /// Finishes a unary request: counts it in the metrics and converts its result for gRPC.
@@ -76,7 +82,7 @@ impl Service {
     ) -> Result<Response<T>, Status> {
         let response = self.done(operation, None, started, result)?;
         let tenant = self.ends.as_ref().and_then(ConnectionInfo::keyspace).unwrap_or_default();
-        let held = self.gateway.hold_written(tenant, response.get_ref().encoded_len());
+        let held = self.gateway.reserve_write_response(tenant, response.get_ref().encoded_len());
         Ok(until_sent(held, response))
     }
 }

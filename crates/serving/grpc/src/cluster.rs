@@ -11,7 +11,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use holdfast_gateway::MapUpdate;
-use holdfast_gateway::api::{ApiError, Call, ChangeRequest, Gateway, Operation, Reply};
+use holdfast_gateway::api::{ApiError, ApiFuture, CallContext, ChangeRequest, Gateway, Operation};
 use holdfast_model::{ClusterMap, NodeId};
 use holdfast_wire::v1;
 use tonic::{Request, Response, Status, async_trait};
@@ -176,7 +176,7 @@ impl Service {
     pub(super) async fn administer<A, B>(
         &self,
         request: Request<A>,
-        serve: impl for<'a> FnOnce(&'a Gateway, &'a Call, A) -> Reply<'a, B>,
+        serve: impl for<'a> FnOnce(&'a Gateway, &'a CallContext, A) -> ApiFuture<'a, B>,
     ) -> Result<Response<B>, Status> {
         let started = self.gateway.now();
         let call = self.call(&request, false);

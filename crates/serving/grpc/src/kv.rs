@@ -12,8 +12,8 @@
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use holdfast_gateway::api::{
-    ApiError, ApiResponse, BatchGet, BatchWrite, BatchWriteItem, Call, DeletePrefix, Get,
-    GetResult, Operation, Reply, Scan, ScanPage, SessionTag, Write,
+    ApiError, ApiFuture, ApiResponse, BatchGet, BatchWrite, BatchWriteItem, CallContext,
+    DeletePrefix, Get, GetResult, Operation, Scan, ScanPage, SessionTag, Write,
 };
 use holdfast_gateway::convert;
 use holdfast_kv as kv;
@@ -161,10 +161,10 @@ impl v1::kv_server::Kv for Service {
 impl Service {
     fn write<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         write: Write,
         guard: Option<Compare>,
-    ) -> Reply<'a, ApiResponse<kv::Outcome>> {
+    ) -> ApiFuture<'a, ApiResponse<kv::Outcome>> {
         match guard {
             Some(guard) => self.gateway.write_guarded(call, write, guard, None),
             None => self.gateway.write(call, write),
@@ -173,7 +173,7 @@ impl Service {
 
     async fn put_one(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: v1::PutRequest,
     ) -> Result<v1::PutResponse, ApiError> {
         let v1::PutRequest { key, value, ttl_ms, lease_id, return_previous, keep_expiry, .. } =
@@ -206,7 +206,7 @@ impl Service {
 
     async fn delete_key_or_prefix(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: v1::DeleteRequest,
     ) -> Result<v1::DeleteResponse, ApiError> {
         let session = messages::session(request.session.clone())?;
@@ -245,7 +245,7 @@ impl Service {
 
     async fn delete_prefix(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: v1::DeleteRequest,
         session: Option<SessionTag>,
     ) -> Result<v1::DeleteResponse, ApiError> {
@@ -269,7 +269,7 @@ impl Service {
 
     async fn increment_one(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: v1::IncrementRequest,
     ) -> Result<v1::IncrementResponse, ApiError> {
         let v1::IncrementRequest { keyspace, key, delta, ttl_ms, session, .. } = request;
@@ -287,7 +287,7 @@ impl Service {
 
     async fn txn_one(
         &self,
-        call: &Call,
+        call: &CallContext,
         mut request: v1::TxnRequest,
     ) -> Result<v1::TxnResponse, ApiError> {
         let keyspace = std::mem::take(&mut request.keyspace);

@@ -11,9 +11,9 @@
 use futures_util::FutureExt;
 use futures_util::stream::BoxStream;
 use holdfast_gateway::api::{
-    ApiError, ApiResponse, Call, Lease, LeaseGrant, LeaseRemaining, LeaseState, Operation,
+    ApiError, ApiResponse, CallContext, Lease, LeaseGrant, LeaseRemaining, LeaseState, Operation,
 };
-use holdfast_gateway::{answer_by, convert};
+use holdfast_gateway::{convert, response_deadline};
 use holdfast_model::LeaseId;
 use holdfast_wire::v1;
 use tonic::{Request, Response, Status, Streaming, async_trait};
@@ -92,7 +92,7 @@ impl v1::lease_server::Lease for Service {
             let v1::LeaseTimeToLiveRequest { keyspace, lease_id, keys } = request.into_inner();
             let id = lease(lease_id)?;
             // Reads the state of the lease, with its attached keys if `keys` is set.
-            self.gateway.look(&call?, &keyspace, id, keys).await
+            self.gateway.get_lease(&call?, &keyspace, id, keys).await
         };
         let mut result = result.await;
         let state = result.as_mut().ok().and_then(|answer| answer.value.as_mut());
@@ -107,11 +107,11 @@ impl Service {
     /// Executes a batch of renewals, with the deadline that a unary request would have.
     async fn renew_batch(
         self,
-        mut call: Call,
+        mut call: CallContext,
         batch: Vec<v1::LeaseKeepAliveRequest>,
     ) -> Vec<Result<v1::LeaseKeepAliveResponse, Status>> {
         let started = self.gateway.now();
-        call.deadline = answer_by(self.gateway.limits().deadline(None));
+        call.deadline = response_deadline(self.gateway.limits().deadline(None));
         let ids: Result<Vec<_>, _> = batch.iter().map(|request| lease(request.lease_id)).collect();
         let results = match ids {
             Ok(ids) => self.gateway.renew_batch(&call, &batch[0].keyspace, &ids).await,

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_gateway::api::{ApiError, Header, Point, ReadOptions, SessionTag};
+use holdfast_gateway::api::{ApiError, Header, HistoryPoint, ReadOptions, SessionTag};
 use holdfast_gateway::{convert, limits};
 use holdfast_kv as kv;
 use holdfast_kv::command::{
@@ -30,7 +30,7 @@ pub(super) fn read_options(message: Option<v1::ReadOptions>) -> Result<ReadOptio
     let bound = message.max_staleness_ms;
     // For each range (shard), the revision and time that a replica must have reached to respond.
     let points = message.min_points.into_iter().map(|p| {
-        let point = Point { revision: Revision(p.revision), clock_ms: p.clock_ms };
+        let point = HistoryPoint { revision: Revision(p.revision), clock_ms: p.clock_ms };
         (RangeId(p.range_id), point)
     });
     Ok(ReadOptions {

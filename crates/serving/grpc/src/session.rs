@@ -8,7 +8,9 @@
 //! another node. The gateway routes the request, and `Service::done` counts the result in the
 //! metrics.
 
-use holdfast_gateway::api::{ApiError, Operation, Session, SessionFor, SessionOf, SessionSubject};
+use holdfast_gateway::api::{
+    ApiError, Operation, Session, SessionByKey, SessionInRange, SessionSubject,
+};
 use holdfast_gateway::convert;
 use holdfast_model::{LeaseId, RangeId};
 use holdfast_wire::v1;
@@ -31,7 +33,7 @@ impl v1::session_server::Session for Service {
             // `open_for` finds the range from a key or lease. `open` is given the range's ID.
             let answer = if let Some(subject) = subject {
                 let client = messages::client_id(&client_id)?;
-                self.gateway.open_for(&call?, SessionFor { keyspace, subject, client }).await?
+                self.gateway.open_for(&call?, SessionByKey { keyspace, subject, client }).await?
             } else {
                 let session = session_of(keyspace, range_id, &client_id, 0)?;
                 self.gateway.open(&call?, session).await?
@@ -97,11 +99,11 @@ fn session_of(
     range: u64,
     client: &[u8],
     watermark: u64,
-) -> Result<SessionOf, ApiError> {
+) -> Result<SessionInRange, ApiError> {
     if range == 0 {
         let text = "range_id is missing; use header.range_id of the response to Session.Open";
         return Err(ApiError::Invalid(text.into()));
     }
     let client = messages::client_id(client)?;
-    Ok(SessionOf { keyspace, range: RangeId(range), client, watermark })
+    Ok(SessionInRange { keyspace, range: RangeId(range), client, watermark })
 }

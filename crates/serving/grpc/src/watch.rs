@@ -6,7 +6,7 @@
 //! client's pace. So memory stays bounded. Only small responses queue up: a large one is the only
 //! response in memory until it has been sent.
 //!
-//! The `Gateway` routes requests to *ranges* (shards), and a `Call` is the caller's identity and
+//! The `Gateway` routes requests to *ranges* (shards), and a `CallContext` is the caller's identity and
 //! deadline. A watch yields *items*, such as its creation, events, or a *progress* report: the
 //! revision up to which everything was delivered.
 
@@ -17,9 +17,9 @@ use futures_util::StreamExt;
 use futures_util::future::AbortHandle;
 use futures_util::stream::{self, Abortable, BoxStream, SelectAll};
 use holdfast_gateway::api::{
-    ApiError, Call, Gateway, Items, Observer, Operation, Watch, WatchItem,
+    ApiError, ApiStream, CallContext, Gateway, Observer, Operation, Watch, WatchItem,
 };
-use holdfast_gateway::{answer_by, convert};
+use holdfast_gateway::{convert, response_deadline};
 use holdfast_kv::{RevisionEvents, UNPACKED_EVENTS_MAX};
 use holdfast_model::{RangeId, Revision};
 use holdfast_runtime::request::{Panicked, contain};
@@ -101,7 +101,7 @@ impl ResponseSender {
 /// Serves one watch stream until the client ends it.
 pub(super) fn serve(
     gateway: Gateway,
-    call: Call,
+    call: CallContext,
     requests: Streaming<v1::WatchRequest>,
 ) -> BoxStream<'static, ResponseResult> {
     let (sender, outgoing) = channel();
@@ -151,7 +151,7 @@ impl Drop for OpenWatch {
 
 struct Multiplexer {
     gateway: Gateway,
-    call: Call,
+    call: CallContext,
     sender: ResponseSender,
     /// Counts the client's requests for progress; every watch follows it.
     progress: watch::Sender<u64>,
@@ -241,7 +241,7 @@ impl Multiplexer {
         }
         let mut call = self.call.clone();
         call.direct = create.direct;
-        call.deadline = answer_by(self.gateway.limits().deadline(None));
+        call.deadline = response_deadline(self.gateway.limits().deadline(None));
         let parts = create.parts;
         let items = self.gateway.watch(&call, watch_of(create, self.progress.subscribe()));
         let (handle, registration) = AbortHandle::new_pair();
@@ -290,7 +290,7 @@ fn in_one_message(item: WatchItem) -> WatchItem {
     WatchItem::Canceled { error, resume_token: <_>::default() }
 }
 
-fn with_id(id: u64, items: Abortable<Items<WatchItem>>) -> BoxStream<'static, TaggedItem> {
+fn with_id(id: u64, items: Abortable<ApiStream<WatchItem>>) -> BoxStream<'static, TaggedItem> {
     items.map(move |item| TaggedItem { id, item }).boxed()
 }
 

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_env::{Clock, Disk, File, OpenMode, lacks_room};
+use holdfast_env::{Clock, Disk, File, OpenMode, is_out_of_space_or_descriptors};
 use holdfast_gateway::audit::Audit;
 use holdfast_model::NodeId;
 use holdfast_runtime::{Pool, Stop};
@@ -46,7 +46,7 @@ impl AuditFile {
     /// Any other I/O error, since no record could ever be written.
     pub fn begin(self) -> io::Result<Self> {
         let opened = match self.open() {
-            Err(error) if lacks_room(&error) => None,
+            Err(error) if is_out_of_space_or_descriptors(&error) => None,
             opened => Some(opened?),
         };
         Ok(Self { opened, ..self })
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn a_node_starts_although_its_disk_has_no_room_for_the_end_of_a_line() {
-        let disk = Arc::new(SimDisk::copying());
+        let disk = Arc::new(SimDisk::copy_on_write());
         file(&disk).append(b"one\ntw").unwrap();
         disk.set_capacity(Some(4_096));
         let mut file = file(&disk).begin().unwrap();
@@ -216,7 +216,9 @@ mod tests {
     fn a_node_starts_although_there_is_no_file_descriptor_for_the_log() {
         let disk = Arc::new(SimDisk::new());
         let file = file(&disk);
-        disk.inject(Fault::new(Operation::Look, Effect::Emfile).on(|path| path == Path::new(NAME)));
+        disk.inject(
+            Fault::new(Operation::Metadata, Effect::Emfile).on(|path| path == Path::new(NAME)),
+        );
         let mut file = file.begin().unwrap();
         file.append(b"one\n").unwrap();
         assert_eq!(read(&disk, NAME), "one\n");

@@ -13,8 +13,8 @@ use std::time::Duration;
 use holdfast_env::Clock;
 use holdfast_runtime::net::Net;
 use holdfast_runtime::tls::{
-    self, ClientAuth, ClientNet, ClientTls, Demands, Keyring, NodeNames, PortRules, Protocol,
-    ServerNet, ServerTls, Servers, Tenants,
+    self, CertificateRequirements, ClientAuth, ClientNet, ClientTls, Keyring, NodeNames, PortRules,
+    Protocol, ServerNet, ServerTls, Servers, Tenants,
 };
 use holdfast_runtime::{Pool, PoolError, Stop, sleep};
 
@@ -73,11 +73,16 @@ impl Encryption {
                 true => (vec![client, peer.clone()], nodes.clone()),
                 false => (vec![client], NodeNames::default()),
             };
-            load("tls", files, Demands { hosts, is_node: is_shared }, nodes)
+            load("tls", files, CertificateRequirements { hosts, is_node: is_shared }, nodes)
         });
         let clients = clients.transpose()?;
         let peers = of_peers.map(|files| {
-            load("peer_tls", files, Demands { hosts: vec![peer], is_node: true }, nodes)
+            load(
+                "peer_tls",
+                files,
+                CertificateRequirements { hosts: vec![peer], is_node: true },
+                nodes,
+            )
         });
         Ok(Self {
             peers: peers.transpose()?.or_else(|| clients.clone()),
@@ -290,7 +295,7 @@ mod tests {
     async fn a_disk_that_hangs_does_not_keep_the_node_from_stopping() {
         // The key of this authority was never stored.
         let files = Files { ca: Some("tests/data/ca.crt".into()), ..Files::default() };
-        let keyring = Keyring::load(files, Demands::default()).unwrap();
+        let keyring = Keyring::load(files, CertificateRequirements::default()).unwrap();
         let encryption = Encryption { clients: Some(keyring), ..Encryption::default() };
         let pool = Pool::start("disk", 1, 1).unwrap();
         let (disk, hangs) = sync_channel::<()>(0);

@@ -38,4 +38,4 @@ pub mod sealed;
 
 pub use encryption::Encryption;
 pub use holdfast_cluster::versions;
-pub use lifecycle::{DataDir, DataDirError, Node, StartError, World, clear_refusal};
+pub use lifecycle::{DataDir, DataDirError, Node, Platform, StartError, clear_refusal};

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use holdfast_cluster::{Loads, RangeLoad};
+use holdfast_cluster::{LoadMonitor, RangeLoad};
 use holdfast_env::Clock;
 use holdfast_env::lock::Mutex;
 use holdfast_model::{NodeId, RangeId, Span};
@@ -34,7 +34,7 @@ type RequestSample = dyn Fn(&BTreeMap<RangeId, Span>) -> RequestCounts + Send + 
 /// Returns the requests per second of each range in the last minute.
 type RateSample = dyn Fn() -> BTreeMap<RangeId, u32> + Send + Sync;
 
-/// The [`Loads`] of a node.
+/// The [`LoadMonitor`] of a node.
 pub(crate) struct NodeLoads {
     /// The local replicas.
     registry: Registry,
@@ -91,7 +91,7 @@ impl NodeLoads {
     }
 }
 
-impl Loads for NodeLoads {
+impl LoadMonitor for NodeLoads {
     fn idlest_busy_milli(&self) -> Option<u32> {
         busy_milli(&self.readings.lock())?.into_iter().min()
     }

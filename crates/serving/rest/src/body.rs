@@ -7,7 +7,7 @@
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, header};
 use bytes::Bytes;
-use holdfast_gateway::api::{Call, Gateway};
+use holdfast_gateway::api::{CallContext, Gateway};
 use holdfast_gateway::audit::{Class, Steps};
 
 use crate::problem::{Effect, Problem};
@@ -18,7 +18,7 @@ use crate::routes::Endpoint;
 /// response.
 pub(crate) async fn admit(
     gateway: &Gateway,
-    call: &Call,
+    call: &CallContext,
     head: &Parts,
     (endpoint, keyspace, subject): (Endpoint, &str, &Bytes),
 ) -> Result<(), Problem> {

@@ -12,7 +12,7 @@ use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
 use bytes::Bytes;
 use holdfast_gateway::api::Staleness;
-use holdfast_gateway::excerpt::Quoting;
+use holdfast_gateway::excerpt::Excerpting;
 use holdfast_kv::Entry;
 use holdfast_model::millis;
 use serde::de::{
@@ -118,8 +118,8 @@ pub(crate) fn json(document: &impl Serialize) -> Result<Response, Problem> {
 pub(crate) fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
     let body = if body.is_empty() { &b"{}"[..] } else { body };
     let mut parser = serde_json::Deserializer::from_slice(body);
-    // `Quoting` shortens the strings that errors quote.
-    let read = T::deserialize(Quoting(&mut parser)).and_then(|read| parser.end().map(|()| read));
+    // `Excerpting` shortens the strings that errors quote.
+    let read = T::deserialize(Excerpting(&mut parser)).and_then(|read| parser.end().map(|()| read));
     read.map_err(|error| Problem::invalid(format!("invalid request body: {error}")))
 }
 

@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use holdfast_gateway::api::{ApiError, Session, SessionOf, SessionTag};
+use holdfast_gateway::api::{ApiError, Session, SessionInRange, SessionTag};
 use holdfast_gateway::auth::Identity;
 use holdfast_model::{ClientId, RangeId};
 use sha2::{Digest, Sha256};
@@ -98,7 +98,8 @@ async fn open(
     let new = request.key_quota.admit(client, ranges, size, request.gateway.now());
     let new = new.map_err(|error| Problem::of(&error, Effect::None))?;
     let opened = ranges.iter().copied().map(|range| {
-        let session = SessionOf { keyspace: request.keyspace.clone(), range, client, watermark: 0 };
+        let session =
+            SessionInRange { keyspace: request.keyspace.clone(), range, client, watermark: 0 };
         let is_new = new.contains(&range);
         async move {
             let mut opened = Session::open(&request.gateway, &request.call, session.clone()).await;
@@ -158,7 +159,8 @@ async fn has_session(
     client: Option<ClientId>,
 ) -> Result<bool, ApiError> {
     let Some((range, client)) = range.zip(client) else { return Ok(false) };
-    let session = SessionOf { keyspace: request.keyspace.clone(), range, client, watermark: 0 };
+    let session =
+        SessionInRange { keyspace: request.keyspace.clone(), range, client, watermark: 0 };
     match Session::keep_alive(&request.gateway, &request.call, session).await {
         Ok(_) => Ok(true),
         Err(ApiError::SessionExpired | ApiError::PermissionDenied) => Ok(false),
@@ -169,7 +171,7 @@ async fn has_session(
 /// Returns the name of a user, if every node knows it. Only the replicas of a keyspace can read the
 /// tokens of its own users.
 fn user_of(identity: &Identity) -> Option<&str> {
-    let has_keyspace_token = identity.token().is_some() && identity.may_be_of_keyspace();
+    let has_keyspace_token = identity.token().is_some() && identity.may_be_keyspace_user();
     Some(identity.name()).filter(|name| !name.is_empty() && !has_keyspace_token)
 }
 

@@ -17,11 +17,11 @@ use std::time::Duration;
 
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use holdfast_gateway::answer_by;
 use holdfast_gateway::api::{
     ApiResponse, Lease, Lock, LockAcquire, LockKeepAlive, LockList, LockName, LockRelease,
     Operation,
 };
+use holdfast_gateway::response_deadline;
 use holdfast_kv::LockState;
 use holdfast_kv::command::owner_hash;
 use holdfast_model::LeaseId;
@@ -131,8 +131,8 @@ pub(crate) async fn acquire(mut request: ApiRequest) -> Result<Response, Problem
     let _permit = wait.map(|_| request.wait_permit()).transpose()?;
     if let Some(wait) = wait {
         let time = request.gateway.limits().deadline(Some(wait.saturating_add(RESPONSE_MARGIN)));
-        // `answer_by` keeps a part of the time for sending the response.
-        request.call.deadline = answer_by(time);
+        // `response_deadline` keeps a part of the time for sending the response.
+        request.call.deadline = response_deadline(time);
     }
     let lock = lock_of(&request, &owner)?;
     let owner_hash = Some(v1::guard::Holder::OwnerHash(owner_hash(&lock.owner)));

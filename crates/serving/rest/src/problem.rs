@@ -6,7 +6,7 @@
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use holdfast_gateway::api::ApiError;
-use holdfast_gateway::origin::Foreign;
+use holdfast_gateway::origin::OriginError;
 use holdfast_kv::AuthRefusal;
 use holdfast_model::Revision;
 use holdfast_wire::v1::{ErrorCode, ErrorInfo};
@@ -160,10 +160,10 @@ impl Problem {
     }
 
     /// A request that a foreign web page may have caused.
-    pub fn foreign(foreign: &Foreign) -> Self {
+    pub fn foreign(foreign: &OriginError) -> Self {
         let (status, code) = match foreign {
-            Foreign::Form => (StatusCode::UNSUPPORTED_MEDIA_TYPE, "Invalid"),
-            Foreign::Page | Foreign::Host { .. } | Foreign::Name(_) => {
+            OriginError::Form => (StatusCode::UNSUPPORTED_MEDIA_TYPE, "Invalid"),
+            OriginError::Page | OriginError::Host { .. } | OriginError::Name(_) => {
                 (StatusCode::FORBIDDEN, "PermissionDenied")
             }
         };

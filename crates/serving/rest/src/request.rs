@@ -9,8 +9,8 @@ use std::time::Duration;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use bytes::Bytes;
-use holdfast_gateway::api::{ApiError, Call, Gateway, Operation, ReadLevel, ReadOptions};
-use holdfast_gateway::{Arrival, answer_by};
+use holdfast_gateway::api::{ApiError, CallContext, Gateway, Operation, ReadLevel, ReadOptions};
+use holdfast_gateway::{ReceiveReservation, response_deadline};
 use holdfast_runtime::Deadline;
 use holdfast_runtime::net::ConnectionInfo;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -32,7 +32,7 @@ pub(crate) struct ApiRequest {
     /// Routes the request to a replica.
     pub gateway: Gateway,
     /// The caller's identity and the deadline.
-    pub call: Call,
+    pub call: CallContext,
     /// The keyspace; empty means `default`.
     pub keyspace: String,
     /// The key, or the name of the lock, in the path.
@@ -40,7 +40,7 @@ pub(crate) struct ApiRequest {
     pub parameters: Parameters,
     pub headers: HeaderMap,
     /// The body, with its reservation in the memory budget for incoming requests.
-    pub body: (Bytes, Option<Arrival>),
+    pub body: (Bytes, Option<ReceiveReservation>),
     pub effect: Effect,
     /// Limits the number of watches and other requests that wait.
     pub wait_permits: Arc<Semaphore>,
@@ -58,23 +58,27 @@ pub(crate) fn check_not_repeated(headers: &HeaderMap, name: &HeaderName) -> Resu
 
 impl ApiRequest {
     /// Returns the identity and the deadline of a request, as the gateway needs them.
-    pub fn call(gateway: &Gateway, head: &Parts, parameters: &Parameters) -> Result<Call, Problem> {
+    pub fn call(
+        gateway: &Gateway,
+        head: &Parts,
+        parameters: &Parameters,
+    ) -> Result<CallContext, Problem> {
         let deadline = Self::deadline(gateway, parameters)?;
         let token = head.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
         let identity = gateway.caller(head.extensions.get::<ConnectionInfo>(), token);
         // `direct: false` allows forwarding to another node.
-        Ok(Call { identity, deadline, direct: false })
+        Ok(CallContext { identity, deadline, direct: false })
     }
 
     /// Returns the deadline of a request with these parameters that begins now.
     pub fn deadline(gateway: &Gateway, parameters: &Parameters) -> Result<Deadline, Problem> {
-        // `answer_by` ends the work slightly early, so that the response arrives in time.
-        Ok(answer_by(gateway.limits().deadline(parameters.duration("timeout")?)))
+        // `response_deadline` ends the work slightly early, so that the response arrives in time.
+        Ok(response_deadline(gateway.limits().deadline(parameters.duration("timeout")?)))
     }
 
     /// Takes the body out of the request. Handlers drop it once they have parsed it, so that its
     /// memory is not held while the request is executed or its rejection is delayed.
-    pub fn take_body(&mut self) -> (Bytes, Option<Arrival>) {
+    pub fn take_body(&mut self) -> (Bytes, Option<ReceiveReservation>) {
         std::mem::take(&mut self.body)
     }
 

@@ -18,7 +18,9 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use bytes::Bytes;
 use holdfast_gateway::api::{ApiError, Gateway, HeldReservation};
-use holdfast_gateway::{Arrival, Outcome, RequestName, answer_by, limits, origin};
+use holdfast_gateway::{
+    Outcome, ReceiveReservation, RequestName, limits, origin, response_deadline,
+};
 use holdfast_runtime::request::{Panicked, contain};
 use holdfast_runtime::{BoxFuture, JoinHandle, Reactors, spawn_on, stages};
 use tokio::sync::Semaphore;
@@ -226,8 +228,8 @@ async fn held(
     if length < HELD_BYTES_MIN {
         return Ok(response);
     }
-    let deadline = answer_by(gateway.limits().deadline(None));
-    let reservation = gateway.hold_answer(keyspace, length, deadline).await;
+    let deadline = response_deadline(gateway.limits().deadline(None));
+    let reservation = gateway.reserve_response(keyspace, length, deadline).await;
     let _reservation = reservation.map_err(|error| Problem::of(&error, Effect::None))?;
     let (head, body) = response.into_parts();
     let text = to_bytes(body, length).await;
@@ -302,7 +304,7 @@ async fn read_body(
     gateway: &Gateway,
     body: Body,
     bytes_max: usize,
-) -> Result<(Bytes, Option<Arrival>), Problem> {
+) -> Result<(Bytes, Option<ReceiveReservation>), Problem> {
     match gateway.arrivals().read(body, bytes_max).await {
         Ok((body, arrival)) => Ok((body, Some(arrival))),
         Err(error @ ApiError::TooLarge { .. }) => Err(Problem::too_long(&error)),

@@ -32,7 +32,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// The budget of a node, and the tenant's share that this handle draws on, if any. Clones share the
 /// budget.
 #[derive(Clone, Debug)]
-pub struct Arrivals(Arc<Budget>, Option<TenantShare>);
+pub struct ReceiveBudget(Arc<Budget>, Option<TenantShare>);
 
 /// The ID of a tenant, and whether the connection has its certificate. The two kinds of connection
 /// have separate shares, since anyone can connect to a tenant's server name.
@@ -46,7 +46,7 @@ struct Budget {
     shares: Mutex<BTreeMap<TenantShare, usize>>,
 }
 
-impl Arrivals {
+impl ReceiveBudget {
     /// A budget of `bytes_max`.
     pub fn new(bytes_max: usize) -> Self {
         Self(
@@ -63,9 +63,9 @@ impl Arrivals {
     }
 
     /// Returns an empty reservation for a message of `bytes`.
-    pub fn begin(&self, bytes: usize) -> Arrival {
+    pub fn begin(&self, bytes: usize) -> ReceiveReservation {
         let budget = (bytes > UNCOUNTED_BYTES_MAX).then(|| self.clone());
-        Arrival { budget, bytes: 0 }
+        ReceiveReservation { budget, bytes: 0 }
     }
 
     /// Reads a plain HTTP body of at most `bytes_max`. One that announces more is rejected unread.
@@ -74,7 +74,11 @@ impl Arrivals {
     /// # Errors
     /// [`ApiError::TooLarge`], [`ApiError::Overloaded`]; [`ApiError::Deadline`] if it takes longer
     /// to arrive than a request may take; [`ApiError::Malformed`] if it breaks off.
-    pub async fn read<B>(&self, mut body: B, bytes_max: usize) -> Result<(Bytes, Arrival), ApiError>
+    pub async fn read<B>(
+        &self,
+        mut body: B,
+        bytes_max: usize,
+    ) -> Result<(Bytes, ReceiveReservation), ApiError>
     where
         B: Body<Data = Bytes> + Unpin,
     {
@@ -111,13 +115,13 @@ impl Arrivals {
 
 /// A message that is being received. Its reservation is released when this is dropped.
 #[derive(Debug)]
-pub struct Arrival {
+pub struct ReceiveReservation {
     /// `None` for a message that is not counted.
-    budget: Option<Arrivals>,
+    budget: Option<ReceiveBudget>,
     bytes: usize,
 }
 
-impl Arrival {
+impl ReceiveReservation {
     /// Whether the message is counted.
     pub fn is_counted(&self) -> bool {
         self.budget.is_some()
@@ -128,7 +132,7 @@ impl Arrival {
     /// # Errors
     /// [`ApiError::Overloaded`].
     pub fn add(&mut self, bytes: usize) -> Result<(), ApiError> {
-        let Some(Arrivals(budget, share)) = &self.budget else { return Ok(()) };
+        let Some(ReceiveBudget(budget, share)) = &self.budget else { return Ok(()) };
         let mut shares = share.map(|share| (budget.shares.lock(), share));
         let of_tenant = shares.as_mut().map(|(all, share)| all.entry(*share).or_default());
         if let Some(taken) = &of_tenant
@@ -154,9 +158,9 @@ impl Arrival {
     }
 }
 
-impl Drop for Arrival {
+impl Drop for ReceiveReservation {
     fn drop(&mut self) {
-        if let Some(Arrivals(budget, share)) = &self.budget {
+        if let Some(ReceiveBudget(budget, share)) = &self.budget {
             if let Some(share) = *share {
                 let mut all = budget.shares.lock();
                 let left = all.remove(&share).unwrap_or_default() - self.bytes;
@@ -222,7 +226,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_request_without_an_end_is_refused_once_it_is_too_long_or_late() {
-        let arrivals = Arrivals::new(1 << 20);
+        let arrivals = ReceiveBudget::new(1 << 20);
         let long = arrivals.read(Endless::new(), 50).await;
         assert_eq!(long.err(), Some(ApiError::too_large("request size in bytes", 50, 60)));
         let late = arrivals.read(Endless::new(), 1 << 20).await;
@@ -232,13 +236,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_request_that_announces_too_much_is_refused_unread() {
-        let refused = Arrivals::new(100).read(Unread(51), 50).await;
+        let refused = ReceiveBudget::new(100).read(Unread(51), 50).await;
         assert_eq!(refused.err(), Some(ApiError::too_large("request size in bytes", 50, 51)));
     }
 
     #[test]
     fn a_message_is_refused_while_what_has_come_of_others_takes_the_budget() {
-        let arrivals = Arrivals::new(100_000);
+        let arrivals = ReceiveBudget::new(100_000);
         let (mut first, mut second) = (arrivals.begin(90_000), arrivals.begin(90_000));
         assert_eq!((first.add(60_000), second.add(40_000)), (Ok(()), Ok(())));
         assert!(matches!(second.add(1), Err(ApiError::Overloaded { .. })));
@@ -254,7 +258,7 @@ mod tests {
 
     #[test]
     fn the_share_of_a_tenant_fits_the_largest_request() {
-        let share = Arrivals(Arrivals::new(REQUEST_BYTES_MAX + 1).0, Some((1, true)));
+        let share = ReceiveBudget(ReceiveBudget::new(REQUEST_BYTES_MAX + 1).0, Some((1, true)));
         let mut arrival = share.begin(REQUEST_BYTES_MAX);
         assert!(arrival.add(REQUEST_BYTES_MAX).is_ok() && arrival.add(1).is_err());
         drop(arrival);

@@ -35,7 +35,7 @@ const TOKEN_SCHEME: &[u8] = b"Bearer ";
 
 /// Returns the token in the value of a header, with or without the scheme `Bearer`. As everywhere
 /// in HTTP, the scheme is case-insensitive.
-pub fn token_in(value: &[u8]) -> &[u8] {
+pub fn strip_bearer_scheme(value: &[u8]) -> &[u8] {
     match value.split_at_checked(TOKEN_SCHEME.len()) {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case(TOKEN_SCHEME) => token,
         _ => value,
@@ -50,7 +50,7 @@ pub(crate) fn is_user_name(name: &str) -> bool {
 
 /// The kind of credential that authenticated a caller.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Proof {
+pub enum AuthMethod {
     /// There is none: the caller is anonymous.
     #[default]
     None,
@@ -65,7 +65,7 @@ pub enum Proof {
     Token(u64),
 }
 
-impl Proof {
+impl AuthMethod {
     /// Its name for display; empty for an anonymous caller.
     pub fn kind(&self) -> &'static str {
         match self {
@@ -82,7 +82,7 @@ impl Proof {
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Identity {
     user: Option<Arc<str>>,
-    proof: Proof,
+    auth_method: AuthMethod,
     token: Option<Arc<[u8]>>,
     address: Option<IpAddr>,
 }
@@ -100,14 +100,15 @@ pub struct TenantClient<'a> {
 
 impl Identity {
     /// An anonymous caller.
-    pub const ANONYMOUS: Self = Self { user: None, proof: Proof::None, token: None, address: None };
+    pub const ANONYMOUS: Self =
+        Self { user: None, auth_method: AuthMethod::None, token: None, address: None };
 
     /// The user called `name`, for which this process vouches; anonymous if the name is empty.
     pub fn named(name: &str) -> Self {
         if name.is_empty() {
             Self::ANONYMOUS
         } else {
-            Self::ANONYMOUS.proven(name.into(), Proof::Trusted)
+            Self::ANONYMOUS.proven(name.into(), AuthMethod::Trusted)
         }
     }
 
@@ -135,10 +136,10 @@ impl Identity {
                 Self::of_tenant(tenancy.id, &tenancy.name, user)
             }
             (Some(proven), None) if proven.is_node => {
-                Self::ANONYMOUS.proven(NODE_USER.into(), Proof::Certificate)
+                Self::ANONYMOUS.proven(NODE_USER.into(), AuthMethod::Certificate)
             }
             (Some(proven), None) if is_user_name(&proven.user) => {
-                Self::ANONYMOUS.proven(proven.user.as_str().into(), Proof::Certificate)
+                Self::ANONYMOUS.proven(proven.user.as_str().into(), AuthMethod::Certificate)
             }
             _ => Self::ANONYMOUS,
         };
@@ -149,7 +150,7 @@ impl Identity {
     pub fn of_tenant(id: u64, tenant: &str, user: &str) -> Self {
         let user = if is_user_name(user) { user } else { "" };
         let name = format!("{TENANT_PREFIX}{id}/{tenant}/{user}");
-        Self::ANONYMOUS.proven(name.into(), Proof::Certificate)
+        Self::ANONYMOUS.proven(name.into(), AuthMethod::Certificate)
     }
 
     /// The tenant whose CA has certified the caller, which is confined to that keyspace.
@@ -172,27 +173,27 @@ impl Identity {
     /// Adds the token that the caller presented. The keyspace that is accessed verifies it, or
     /// ignores it if authentication is not enabled there.
     #[must_use]
-    pub fn showing(self, token: &[u8]) -> Self {
+    pub fn presenting_token(self, token: &[u8]) -> Self {
         // A token that is too long cannot be valid. It is replaced by an empty one, which never is.
         let token = if token.len() > TOKEN_BYTES_MAX { &[] } else { token };
         Self { token: Some(token.into()), ..self }
     }
 
     /// Replaces the user.
-    pub fn proven(self, user: Arc<str>, proof: Proof) -> Self {
-        Self { user: Some(user), proof, ..self }
+    pub fn proven(self, user: Arc<str>, auth_method: AuthMethod) -> Self {
+        Self { user: Some(user), auth_method, ..self }
     }
 
     /// Removes the user, but keeps the token that the caller has presented.
     pub(crate) fn without_user(self) -> Self {
-        Self { user: None, proof: Proof::None, ..self }
+        Self { user: None, auth_method: AuthMethod::None, ..self }
     }
 
     /// The caller that another node names in a forwarded request.
     pub fn of_peer(user: &str, token: Option<&[u8]>) -> Self {
         let identity = Self::named(user);
         match token {
-            Some(token) => identity.showing(token),
+            Some(token) => identity.presenting_token(token),
             None => identity,
         }
     }
@@ -216,14 +217,15 @@ impl Identity {
     /// The user in the caller's certificate, as verified here or by the node that vouches for it.
     /// Certificates of nodes have none.
     pub(crate) fn certificate_user(&self) -> Option<&str> {
-        let has_certificate = matches!(self.proof, Proof::Certificate | Proof::Trusted);
+        let has_certificate =
+            matches!(self.auth_method, AuthMethod::Certificate | AuthMethod::Trusted);
         let name = self.client_of_tenant().map_or(self.name(), |client| client.user);
         Some(name).filter(|name| has_certificate && is_user_name(name))
     }
 
     /// Whether the caller may be one of a keyspace's own users: it has presented a token that is
     /// not the cluster's, or no token but a certificate with a name.
-    pub fn may_be_of_keyspace(&self) -> bool {
+    pub fn may_be_keyspace_user(&self) -> bool {
         match self.token() {
             Some(token) => !is_cluster_credential(token),
             None => self.certificate_user().is_some(),
@@ -233,7 +235,8 @@ impl Identity {
     /// Whether a certificate makes the caller an administrator of the cluster, whatever its users
     /// are: that of a node, or of `root`.
     pub fn is_always_administrator(&self) -> bool {
-        let has_certificate = matches!(self.proof, Proof::Certificate | Proof::Trusted);
+        let has_certificate =
+            matches!(self.auth_method, AuthMethod::Certificate | AuthMethod::Trusted);
         has_certificate && matches!(self.name(), ROOT | NODE_USER)
     }
 
@@ -242,8 +245,8 @@ impl Identity {
         self.user.as_deref().unwrap_or_default()
     }
 
-    pub fn proof(&self) -> &Proof {
-        &self.proof
+    pub fn auth_method(&self) -> &AuthMethod {
+        &self.auth_method
     }
 }
 
@@ -320,28 +323,31 @@ mod tests {
     #[test]
     fn a_token_is_found_whatever_the_case_of_its_scheme() {
         for value in ["secret", "Bearer secret", "bearer secret", "BEARER secret"] {
-            assert_eq!(token_in(value.as_bytes()), b"secret", "{value}");
+            assert_eq!(strip_bearer_scheme(value.as_bytes()), b"secret", "{value}");
         }
-        assert_eq!((token_in(b"Bearer"), token_in(b"Bearer ")), (&b"Bearer"[..], &b""[..]));
+        assert_eq!(
+            (strip_bearer_scheme(b"Bearer"), strip_bearer_scheme(b"Bearer ")),
+            (&b"Bearer"[..], &b""[..])
+        );
     }
 
     #[test]
     fn a_token_is_not_shown_to_readers_of_logs_and_not_kept_where_it_is_too_long() {
-        let identity = Identity::ANONYMOUS.showing(b"secret");
+        let identity = Identity::ANONYMOUS.presenting_token(b"secret");
         assert_eq!(identity.token(), Some(b"secret".as_slice()));
         assert!(!format!("{identity:?}").contains("secret"));
-        let long = Identity::ANONYMOUS.showing(&[b'a'; TOKEN_BYTES_MAX + 1]);
+        let long = Identity::ANONYMOUS.presenting_token(&[b'a'; TOKEN_BYTES_MAX + 1]);
         assert_eq!(long.token(), Some([].as_slice()));
     }
 
     #[test]
     fn only_who_shows_a_token_or_a_certificate_may_be_a_user_of_a_keyspace() {
         let anna = || Identity::named("anna");
-        assert!(!Identity::ANONYMOUS.may_be_of_keyspace() && anna().may_be_of_keyspace());
+        assert!(!Identity::ANONYMOUS.may_be_keyspace_user() && anna().may_be_keyspace_user());
         for (debug, expected) in [("a token", true), ("hft_token", false), ("hfk_0_key", false)] {
             for caller in [Identity::ANONYMOUS, anna()] {
-                let caller = caller.showing(debug.as_bytes());
-                assert_eq!(caller.may_be_of_keyspace(), expected, "{debug}");
+                let caller = caller.presenting_token(debug.as_bytes());
+                assert_eq!(caller.may_be_keyspace_user(), expected, "{debug}");
             }
         }
     }
@@ -360,7 +366,7 @@ mod tests {
             Identity::of_connection(&connection.into())
         };
         let anna = caller("anna", false);
-        assert_eq!((anna.name(), anna.proof()), ("anna", &Proof::Certificate));
+        assert_eq!((anna.name(), anna.auth_method()), ("anna", &AuthMethod::Certificate));
         assert_eq!(anna.address(), Some(remote.ip()));
         for name in ["", SYSTEM_USER, NODE_USER, &"a".repeat(NAME_BYTES_MAX + 1)] {
             assert_eq!(caller(name, false).name(), "", "{name:?}");

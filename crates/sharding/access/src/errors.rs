@@ -332,7 +332,7 @@ impl ApiError {
 
     /// Whether the replica did nothing and another one may be able to serve the request. The router
     /// then tries again.
-    pub fn is_elsewhere(&self) -> bool {
+    pub fn may_retry_elsewhere(&self) -> bool {
         !self.is_unknown()
             && matches!(
                 self.code(),
@@ -354,7 +354,7 @@ impl ApiError {
     }
 
     /// Whether the request was rejected because of its caller.
-    pub fn is_about_caller(&self) -> bool {
+    pub fn is_auth_failure(&self) -> bool {
         let is_denied = self.code() == ErrorCode::PermissionDenied;
         is_denied || self.is_unauthenticated() || matches!(self, Self::Auth(_))
     }

@@ -27,9 +27,9 @@ pub fn excerpt(text: &str) -> Cow<'_, str> {
 /// A deserializer of JSON whose errors quote only an [`excerpt`] of a string. It also wraps the
 /// visitors, lists and maps below it.
 #[derive(Debug)]
-pub struct Quoting<T>(pub T);
+pub struct Excerpting<T>(pub T);
 
-impl<'de, D: Deserializer<'de>> Deserializer<'de> for Quoting<D> {
+impl<'de, D: Deserializer<'de>> Deserializer<'de> for Excerpting<D> {
     type Error = D::Error;
 
     // A parser that is told the expected type reports a mismatch itself, with the whole string.
@@ -39,11 +39,11 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Quoting<D> {
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-        self.0.deserialize_any(Quoting(visitor))
+        self.0.deserialize_any(Excerpting(visitor))
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-        self.0.deserialize_option(Quoting(visitor))
+        self.0.deserialize_option(Excerpting(visitor))
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
@@ -60,7 +60,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Quoting<D> {
     }
 }
 
-impl<'de, V: Visitor<'de>> Visitor<'de> for Quoting<V> {
+impl<'de, V: Visitor<'de>> Visitor<'de> for Excerpting<V> {
     type Value = V::Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -96,49 +96,49 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Quoting<V> {
     }
 
     fn visit_some<D: Deserializer<'de>>(self, value: D) -> Result<V::Value, D::Error> {
-        self.0.visit_some(Quoting(value))
+        self.0.visit_some(Excerpting(value))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<V::Value, A::Error> {
-        self.0.visit_seq(Quoting(list))
+        self.0.visit_seq(Excerpting(list))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<V::Value, A::Error> {
-        self.0.visit_map(Quoting(map))
+        self.0.visit_map(Excerpting(map))
     }
 }
 
-impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Quoting<S> {
+impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Excerpting<S> {
     type Value = S::Value;
 
     fn deserialize<D: Deserializer<'de>>(self, value: D) -> Result<S::Value, D::Error> {
-        self.0.deserialize(Quoting(value))
+        self.0.deserialize(Excerpting(value))
     }
 }
 
-impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Quoting<A> {
+impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Excerpting<A> {
     type Error = A::Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(
         &mut self,
         seed: S,
     ) -> Result<Option<S::Value>, A::Error> {
-        self.0.next_element_seed(Quoting(seed))
+        self.0.next_element_seed(Excerpting(seed))
     }
 }
 
-impl<'de, A: MapAccess<'de>> MapAccess<'de> for Quoting<A> {
+impl<'de, A: MapAccess<'de>> MapAccess<'de> for Excerpting<A> {
     type Error = A::Error;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(
         &mut self,
         seed: S,
     ) -> Result<Option<S::Value>, A::Error> {
-        self.0.next_key_seed(Quoting(seed))
+        self.0.next_key_seed(Excerpting(seed))
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
-        self.0.next_value_seed(Quoting(seed))
+        self.0.next_value_seed(Excerpting(seed))
     }
 }
 

@@ -77,7 +77,7 @@ pub fn is_sampled() -> bool {
 
 /// The use of a key. If a transaction uses a key in several ways, the last one counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Touch {
+pub enum KeyAccess {
     /// A read that is not linearizable, or is part of a write.
     Read,
     LinearizableRead,
@@ -86,7 +86,7 @@ pub enum Touch {
     Increment,
 }
 
-impl Touch {
+impl KeyAccess {
     /// One request of this kind.
     fn call(self) -> RequestCounts {
         match self {
@@ -144,7 +144,7 @@ struct KeyCounter {
 
 impl HotKeys {
     /// Counts a request on `range` that began at `now`: on one key, or on many (`None`).
-    pub fn count(&mut self, now: Duration, range: RangeId, key: Option<&[u8]>, touch: Touch) {
+    pub fn count(&mut self, now: Duration, range: RangeId, key: Option<&[u8]>, touch: KeyAccess) {
         self.count_load(now, range, key.map(position));
         *self.current.ranges.entry(range).or_default() += touch.call();
         if let Some(key) = key {
@@ -254,7 +254,7 @@ impl HotKeys {
 }
 
 impl Window {
-    fn count(&mut self, range: RangeId, key: &[u8], touch: Touch) {
+    fn count(&mut self, range: RangeId, key: &[u8], touch: KeyAccess) {
         let hash = xxh3_64(key);
         let is_same = |counter: &&mut KeyCounter| counter.hash == hash && counter.range == range;
         if let Some(counter) = self.counters.iter_mut().find(is_same) {
@@ -282,7 +282,7 @@ impl Window {
 }
 
 impl KeyCounter {
-    fn count(&mut self, touch: Touch) {
+    fn count(&mut self, touch: KeyAccess) {
         self.upper_bound = self.upper_bound.saturating_add(1);
         let count = &mut self.touches[touch as usize];
         *count = count.saturating_add(1);
@@ -329,7 +329,7 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    fn count(keys: &mut HotKeys, ms: u64, times: usize, key: &str, touch: Touch) {
+    fn count(keys: &mut HotKeys, ms: u64, times: usize, key: &str, touch: KeyAccess) {
         for _ in 0..times {
             keys.count(at(ms), RANGE, Some(key.as_bytes()), touch);
         }
@@ -354,9 +354,9 @@ mod tests {
     fn the_hot_key_is_found_among_more_keys_than_the_table_holds() {
         let mut keys = HotKeys::default();
         for n in 0..20_000 {
-            count(&mut keys, 1, 1, &format!("cold/{n}"), Touch::Write);
+            count(&mut keys, 1, 1, &format!("cold/{n}"), KeyAccess::Write);
             if n % 10 == 0 {
-                count(&mut keys, 1, 1, "hot", Touch::Read);
+                count(&mut keys, 1, 1, "hot", KeyAccess::Read);
             }
         }
         assert_eq!(keys.current.counters.len(), KEYS_MAX);
@@ -369,13 +369,13 @@ mod tests {
     #[test]
     fn rates_fade_and_nothing_is_left_two_windows_later() {
         let mut keys = HotKeys::default();
-        count(&mut keys, 9_999, 100, "k", Touch::Read);
+        count(&mut keys, 9_999, 100, "k", KeyAccess::Read);
         for (ms, rate) in [(9_999, 640), (10_000, 640), (15_000, 320), (19_000, 64)] {
             assert_eq!(reported(&mut keys, ms), [("k".to_owned(), rate, 0)], "{ms}");
         }
         assert!(reported(&mut keys, 19_999).is_empty());
         assert!(keys.report(at(20_000)).1.is_empty());
-        count(&mut keys, 20_000, 100, "k", Touch::Read);
+        count(&mut keys, 20_000, 100, "k", KeyAccess::Read);
         assert!(keys.report(at(60_000)).1.is_empty(), "a window was skipped");
     }
 
@@ -383,8 +383,8 @@ mod tests {
     fn whole_minutes_are_kept_with_reads_and_writes_apart() {
         let mut keys = HotKeys::default();
         for window in 0..12 {
-            count(&mut keys, window * WINDOW_MS, 10, "k", Touch::Read);
-            count(&mut keys, window * WINDOW_MS, 5, "k", Touch::Increment);
+            count(&mut keys, window * WINDOW_MS, 10, "k", KeyAccess::Read);
+            count(&mut keys, window * WINDOW_MS, 5, "k", KeyAccess::Increment);
         }
         let rates = |minute: &v1::CallMinute| {
             let range = minute.ranges[0];
@@ -399,8 +399,8 @@ mod tests {
     #[test]
     fn a_call_that_is_late_for_its_window_counts_in_the_next() {
         let mut keys = HotKeys::default();
-        count(&mut keys, 10_000, 50, "k", Touch::Read);
-        count(&mut keys, 9_999, 50, "k", Touch::Read);
+        count(&mut keys, 10_000, 50, "k", KeyAccess::Read);
+        count(&mut keys, 9_999, 50, "k", KeyAccess::Read);
         assert_eq!(reported(&mut keys, 10_001), [("k".to_owned(), 640, 0)]);
     }
 
@@ -409,7 +409,7 @@ mod tests {
         let mut keys = HotKeys::default();
         let least = SAMPLES_MIN as usize;
         for (key, times) in [("a", least), ("b", least), ("c", least - 1), ("d", least + 1)] {
-            count(&mut keys, 1, times, key, Touch::Write);
+            count(&mut keys, 1, times, key, KeyAccess::Write);
         }
         let (less, more) = (4 * 64 / 10, 5 * 64 / 10);
         let mut found = reported(&mut keys, 1);
@@ -421,7 +421,7 @@ mod tests {
         // Scans bring the requests to 256 times those on "a" and "b".
         let scans = least * KEYS_MAX - 4 * least;
         for _ in 0..scans {
-            keys.count(at(1), RANGE, None, Touch::Read);
+            keys.count(at(1), RANGE, None, KeyAccess::Read);
         }
         assert_eq!(reported(&mut keys, 1), [("d".to_owned(), 0, more)]);
     }
@@ -429,7 +429,8 @@ mod tests {
     #[test]
     fn kinds_of_calls_are_told_apart() {
         let mut keys = HotKeys::default();
-        let touches = [Touch::Read, Touch::LinearizableRead, Touch::Write, Touch::Increment];
+        let touches =
+            [KeyAccess::Read, KeyAccess::LinearizableRead, KeyAccess::Write, KeyAccess::Increment];
         for (times, touch) in (1..).zip(touches) {
             count(&mut keys, 1, times * 10, "k", touch);
         }
@@ -446,7 +447,7 @@ mod tests {
         let mut keys = HotKeys::default();
         let long = format!("{}ü", "x".repeat(KEY_BYTES_MAX - 1));
         for end in ["", "/1", "/2"] {
-            count(&mut keys, 1, 10, &format!("{long}{end}"), Touch::Read);
+            count(&mut keys, 1, 10, &format!("{long}{end}"), KeyAccess::Read);
         }
         let (hot, _) = keys.report(at(1));
         assert!(hot.iter().all(|key| key.key == long[..KEY_BYTES_MAX - 1]), "{hot:?}");
@@ -464,11 +465,11 @@ mod tests {
         let mut counts = HotKeys::default();
         for number in 0..600 {
             let now = Duration::from_millis(number * 100);
-            counts.count(now, spread, Some(format!("key {number}").as_bytes()), Touch::Write);
-            counts.count(now, hot, Some(format!("{{tag}}{number}").as_bytes()), Touch::Read);
+            counts.count(now, spread, Some(format!("key {number}").as_bytes()), KeyAccess::Write);
+            counts.count(now, hot, Some(format!("{{tag}}{number}").as_bytes()), KeyAccess::Read);
         }
         let now = Duration::from_secs(60);
-        counts.count(now, rare, Some(b"key"), Touch::Read);
+        counts.count(now, rare, Some(b"key"), KeyAccess::Read);
         let spans = [spread, hot, rare, RangeId(4)].map(|range| (range, Span::ALL)).into();
         let found = counts.requests(now, &spans);
         assert!(matches!(found[&spread], (600, Some(400..=600))), "{found:?}");

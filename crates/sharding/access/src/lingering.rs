@@ -21,14 +21,14 @@ const DISCARD_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// The body of a request. If it is dropped before its end, a task discards the rest.
 #[derive(Debug)]
-pub struct Lingering<B: Body + Send + Unpin + 'static> {
+pub struct DrainingBody<B: Body + Send + Unpin + 'static> {
     /// `None` after its end.
     body: Option<B>,
     /// Whether the client waits for `100 Continue`, which the first read would send.
     awaits_continue: bool,
 }
 
-impl<B: Body + Send + Unpin + 'static> Lingering<B> {
+impl<B: Body + Send + Unpin + 'static> DrainingBody<B> {
     /// Wraps the body of `request`.
     pub fn wrap(request: Request<B>) -> Request<Self> {
         let has_body = !request.body().is_end_stream();
@@ -37,7 +37,7 @@ impl<B: Body + Send + Unpin + 'static> Lingering<B> {
     }
 }
 
-impl<B: Body + Send + Unpin + 'static> Body for Lingering<B> {
+impl<B: Body + Send + Unpin + 'static> Body for DrainingBody<B> {
     type Data = B::Data;
     type Error = B::Error;
 
@@ -63,7 +63,7 @@ impl<B: Body + Send + Unpin + 'static> Body for Lingering<B> {
     }
 }
 
-impl<B: Body + Send + Unpin + 'static> Drop for Lingering<B> {
+impl<B: Body + Send + Unpin + 'static> Drop for DrainingBody<B> {
     fn drop(&mut self) {
         let rest = self.body.take().filter(|body| !self.awaits_continue && !body.is_end_stream());
         // Without a runtime, the connection is gone too.
@@ -116,7 +116,7 @@ mod tests {
     /// Returns the number of bytes that a client can send to a refused request, one per `pause`.
     async fn accepted(request: http::request::Builder, pause: Duration) -> u64 {
         let (client, body) = mpsc::channel(1);
-        drop(Lingering::wrap(request.body(Sent(body)).unwrap()));
+        drop(DrainingBody::wrap(request.body(Sent(body)).unwrap()));
         let mut bytes = 0;
         while client.send(Bytes::from_static(b"x")).await.is_ok() {
             bytes += 1;

@@ -35,7 +35,7 @@ const LOCAL_DOMAINS: [&str; 4] = [".localhost", ".local", ".internal", ".home.ar
 
 /// The reason why a request is rejected because of its origin.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Foreign {
+pub enum OriginError {
     /// It has the content type of a form, which no program needs here.
     #[error("multipart/form-data is not supported; send JSON")]
     Form,
@@ -62,11 +62,11 @@ pub enum Foreign {
     Name(String),
 }
 
-impl From<Foreign> for Status {
-    fn from(foreign: Foreign) -> Self {
+impl From<OriginError> for Status {
+    fn from(foreign: OriginError) -> Self {
         match foreign {
-            Foreign::Form => Self::invalid_argument(foreign.to_string()),
-            Foreign::Page | Foreign::Host { .. } | Foreign::Name(_) => {
+            OriginError::Form => Self::invalid_argument(foreign.to_string()),
+            OriginError::Page | OriginError::Host { .. } | OriginError::Name(_) => {
                 Self::permission_denied(foreign.to_string())
             }
         }
@@ -83,7 +83,7 @@ pub fn check(
     headers: &HeaderMap,
     uri: &Uri,
     has_name: impl Fn(&str) -> bool,
-) -> Result<(), Foreign> {
+) -> Result<(), OriginError> {
     if let Some(host) = host_of(headers, uri) {
         check_name(name_of(host), &has_name)?;
     }
@@ -99,10 +99,10 @@ pub fn check_posted(
     headers: &HeaderMap,
     uri: &Uri,
     has_name: impl Fn(&str) -> bool,
-) -> Result<(), Foreign> {
+) -> Result<(), OriginError> {
     let kind = headers.get(header::CONTENT_TYPE).map_or(&b""[..], |kind| kind.as_bytes());
     if kind.get(..FORM.len()).is_some_and(|kind| kind.eq_ignore_ascii_case(FORM)) {
-        return Err(Foreign::Form);
+        return Err(OriginError::Form);
     }
     let site = headers.get(FETCH_SITE).map(|site| site.as_bytes());
     let mut pages = PAGE_HEADERS.iter().flat_map(|name| headers.get_all(*name)).peekable();
@@ -110,21 +110,21 @@ pub fn check_posted(
         return Ok(());
     }
     if site.is_some_and(|site| site != b"same-origin" && site != b"none") {
-        return Err(Foreign::Page);
+        return Err(OriginError::Page);
     }
-    let host = host_of(headers, uri).ok_or(Foreign::Page)?;
+    let host = host_of(headers, uri).ok_or(OriginError::Page)?;
     let is_same_origin = site.is_some_and(|site| site == b"same-origin");
     for page in pages {
-        let page = Uri::try_from(page.as_bytes()).map_err(|_| Foreign::Page)?;
+        let page = Uri::try_from(page.as_bytes()).map_err(|_| OriginError::Page)?;
         let (Some(scheme @ ("http" | "https")), Some(page)) = (page.scheme_str(), page.authority())
         else {
-            return Err(Foreign::Page);
+            return Err(OriginError::Page);
         };
         if page == host || is_same_origin && scheme == "https" {
             continue;
         }
         if !is_same_origin && !headers.contains_key(SAME_ORIGIN) {
-            return Err(Foreign::Host { page: page.to_string(), host: host.to_owned() });
+            return Err(OriginError::Host { page: page.to_string(), host: host.to_owned() });
         }
         check_name(name_of(page.as_str()), &has_name)?;
     }
@@ -136,9 +136,9 @@ fn host_of<'a>(headers: &'a HeaderMap, uri: &'a Uri) -> Option<&'a str> {
     host.or_else(|| uri.authority().map(|authority| authority.as_str()))
 }
 
-fn check_name(name: &str, has_name: &impl Fn(&str) -> bool) -> Result<(), Foreign> {
+fn check_name(name: &str, has_name: &impl Fn(&str) -> bool) -> Result<(), OriginError> {
     let is_own = is_local(name) || has_name(name);
-    if is_own { Ok(()) } else { Err(Foreign::Name(name.to_owned())) }
+    if is_own { Ok(()) } else { Err(OriginError::Name(name.to_owned())) }
 }
 
 /// The name or address in `host:port`, without brackets, and without the dot that an absolute name
@@ -167,9 +167,9 @@ mod tests {
 
     use super::*;
 
-    type Check = fn(&HeaderMap, &Uri, fn(&str) -> bool) -> Result<(), Foreign>;
+    type Check = fn(&HeaderMap, &Uri, fn(&str) -> bool) -> Result<(), OriginError>;
 
-    fn ask_by(check: Check, headers: &[(&'static str, &str)]) -> Result<(), Foreign> {
+    fn ask_by(check: Check, headers: &[(&'static str, &str)]) -> Result<(), OriginError> {
         let uri = Uri::from_static("/v3/kv/put");
         let headers = headers
             .iter()
@@ -177,7 +177,7 @@ mod tests {
         check(&headers.collect(), &uri, |name| name == "db.example.org")
     }
 
-    fn ask(headers: &[(&'static str, &str)]) -> Result<(), Foreign> {
+    fn ask(headers: &[(&'static str, &str)]) -> Result<(), OriginError> {
         let posted = ask_by(check_posted, headers);
         // A request that is refused for one method is refused for every other.
         assert!(posted.is_ok() || ask_by(check, headers) == posted, "{headers:?}");
@@ -207,10 +207,13 @@ mod tests {
         ];
         for page in foreign {
             let refused = ask(&[host, page]);
-            assert!(matches!(refused, Err(Foreign::Page | Foreign::Host { .. })), "{page:?}");
+            assert!(
+                matches!(refused, Err(OriginError::Page | OriginError::Host { .. })),
+                "{page:?}"
+            );
         }
         let form = ("content-type", "Multipart/Form-Data; boundary=x");
-        assert_eq!(ask(&[host, form]), Err(Foreign::Form));
+        assert_eq!(ask(&[host, form]), Err(OriginError::Form));
     }
 
     #[test]
@@ -226,7 +229,7 @@ mod tests {
         }
         // Its owner can make it resolve to any address, even that of this machine.
         for host in ["evil.example:7421", "127.0.0.1.evil.example", "evil.example."] {
-            assert!(matches!(own(host), Err(Foreign::Name(_))), "{host}");
+            assert!(matches!(own(host), Err(OriginError::Name(_))), "{host}");
         }
     }
 
@@ -234,7 +237,7 @@ mod tests {
     fn behind_a_proxy_that_replaces_host_the_browser_must_vouch_for_the_page() {
         let (site, marked) = (("sec-fetch-site", "same-origin"), (SAME_ORIGIN, "1"));
         for host in ["127.0.0.1:7421", "holdfast_nodes", "db.example.org"] {
-            let from = |page, proof| ask(&[("host", host), ("origin", page), proof]);
+            let from = |page, auth_method| ask(&[("host", host), ("origin", page), auth_method]);
             for page in ["https://kv.example.com", "http://localhost:8080"] {
                 assert_eq!(from(page, site), Ok(()), "{page}");
             }
@@ -244,28 +247,28 @@ mod tests {
                 assert!(remedy.contains("proxy_set_header Host $http_host;"), "{remedy}");
             }
             for page in ["null", "chrome-extension://abc"] {
-                assert_eq!(from(page, marked), Err(Foreign::Page), "{page}");
+                assert_eq!(from(page, marked), Err(OriginError::Page), "{page}");
             }
         }
         let page = ("origin", "https://db.example.org");
         for other in ["same-site", "cross-site"] {
             let headers = [("host", "kv"), page, marked, ("sec-fetch-site", other)];
-            assert_eq!(ask(&headers), Err(Foreign::Page));
+            assert_eq!(ask(&headers), Err(OriginError::Page));
         }
     }
 
     #[test]
     fn a_rebound_name_is_refused_behind_a_proxy_too() {
-        let rebound = Err(Foreign::Name("evil.example".into()));
-        for proof in [("sec-fetch-site", "same-origin"), (SAME_ORIGIN, "1")] {
+        let rebound = Err(OriginError::Name("evil.example".into()));
+        for auth_method in [("sec-fetch-site", "same-origin"), (SAME_ORIGIN, "1")] {
             for name in PAGE_HEADERS {
                 assert_eq!(
-                    ask(&[("host", "kv"), (name, "http://evil.example:80/"), proof]),
+                    ask(&[("host", "kv"), (name, "http://evil.example:80/"), auth_method]),
                     rebound
                 );
             }
             let page = ("origin", "https://evil.example");
-            assert_eq!(ask(&[("host", "evil.example"), page, proof]), rebound);
+            assert_eq!(ask(&[("host", "evil.example"), page, auth_method]), rebound);
         }
     }
 
@@ -277,7 +280,7 @@ mod tests {
             assert_eq!(read(host), Ok(()), "{host}");
         }
         for host in ["evil.example:7421", "evil.local.example", "local.example"] {
-            assert!(matches!(read(host), Err(Foreign::Name(_))), "{host}");
+            assert!(matches!(read(host), Err(OriginError::Name(_))), "{host}");
         }
         assert_eq!(ask_by(check, &[]), Ok(()), "browsers always name the server");
     }

@@ -34,7 +34,7 @@ const COUNT_EVERY: Duration = Duration::from_millis(250);
 
 /// The budgets of all keyspaces with a rate.
 #[derive(Debug, Default)]
-pub struct Rates {
+pub struct RateLimits {
     budgets: ArcSwap<Budgets>,
     /// The last revision of the cluster map (the list of nodes, keyspaces and ranges) in which no
     /// keyspace was found to have a rate limit.
@@ -88,7 +88,7 @@ impl Drop for Admitted {
 
 /// The limit for which an operation was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Exceeded {
+pub struct RateExceeded {
     /// The unit of the rate: operations or bytes.
     pub unit: &'static str,
     pub per_second: u64,
@@ -96,10 +96,10 @@ pub struct Exceeded {
     pub wait: Duration,
 }
 
-impl Rates {
+impl RateLimits {
     /// Whether the map of this revision is known to have no rate.
     #[inline]
-    pub fn are_none(&self, map: Revision) -> bool {
+    pub fn are_unlimited(&self, map: Revision) -> bool {
         self.none_at.load(Ordering::Acquire) == map.0
     }
 
@@ -163,7 +163,7 @@ impl Budget {
 
     /// Waits until no other list of the keyspace is read on this node. The size of a list is known
     /// only afterwards, so lists that ran together would all be admitted before one is charged.
-    pub async fn list_turn(&self) -> Option<SemaphorePermit<'_>> {
+    pub async fn acquire_list_permit(&self) -> Option<SemaphorePermit<'_>> {
         // The semaphore is never closed.
         self.lists.acquire().await.ok()
     }
@@ -178,7 +178,7 @@ impl Budget {
         now: Duration,
         amounts: [u64; 2],
         led: impl FnOnce(&[RangeId]) -> u64,
-    ) -> Result<Admitted, Exceeded> {
+    ) -> Result<Admitted, RateExceeded> {
         self.begin(now, amounts, led)?;
         Ok(Admitted { budget: self.clone(), amounts })
     }
@@ -189,7 +189,7 @@ impl Budget {
         now: Duration,
         [operations, bytes]: [u64; 2],
         led: impl FnOnce(&[RangeId]) -> u64,
-    ) -> Result<(), Exceeded> {
+    ) -> Result<(), RateExceeded> {
         let used = &mut *self.used.lock();
         let share = self.share(used, now, led);
         let [operations_before, bytes_before] = used.in_flight;
@@ -207,7 +207,7 @@ impl Budget {
             let least = if is_saturated { BURST } else { Duration::ZERO };
             let wait = bucket.wait(now, BURST).max(least);
             if per_second > 0 && !wait.is_zero() {
-                return Err(Exceeded { unit, per_second, wait });
+                return Err(RateExceeded { unit, per_second, wait });
             }
         }
         used.in_flight =
@@ -289,7 +289,7 @@ mod tests {
     }
 
     /// Asks whether something is left at `now`.
-    fn check(budget: &Budget, now: Duration) -> Result<(), Exceeded> {
+    fn check(budget: &Budget, now: Duration) -> Result<(), RateExceeded> {
         budget.begin(now, [0, 0], |_| 1)
     }
 
@@ -326,7 +326,7 @@ mod tests {
         let (budget, now) = (budget(10, 0, 1), Duration::from_secs(7));
         budget.charge(now, [30, 0], true, |_| 1);
         let (unit, wait) = ("operations", Duration::from_secs(2));
-        assert_eq!(check(&budget, now), Err(Exceeded { unit, per_second: 10, wait }));
+        assert_eq!(check(&budget, now), Err(RateExceeded { unit, per_second: 10, wait }));
         assert_eq!(check(&budget, now + wait), Ok(()));
         budget.charge(now + wait, [u64::MAX, 0], true, |_| 1);
         let until = now + wait + DEBT_MAX;
@@ -383,15 +383,15 @@ mod tests {
             leader: None,
             child: None,
         });
-        let rates = Rates::default();
+        let rates = RateLimits::default();
         let first = rates.of(&map, RangeId(5)).unwrap();
         assert!(rates.of(&map, RangeId(6)).is_none());
-        assert!(!rates.are_none(map.revision), "another range has one");
+        assert!(!rates.are_unlimited(map.revision), "another range has one");
         map.revision = Revision(2);
         assert!(Arc::ptr_eq(&first, &rates.of(&map, RangeId(5)).unwrap()));
         map.revision = Revision(3);
         map.keyspaces.get_mut("orders").unwrap().limits = KeyspaceLimits::default();
         assert!(rates.of(&map, RangeId(5)).is_none());
-        assert!(rates.are_none(Revision(3)) && !rates.are_none(Revision(4)));
+        assert!(rates.are_unlimited(Revision(3)) && !rates.are_unlimited(Revision(4)));
     }
 }

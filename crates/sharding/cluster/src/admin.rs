@@ -8,7 +8,9 @@
 
 use std::sync::Arc;
 
-use holdfast_gateway::api::{ApiError, Call, Change, ChangeResponse, ClusterAdmin, Items, Reply};
+use holdfast_gateway::api::{
+    ApiError, ApiFuture, ApiStream, CallContext, Change, ChangeResponse, ClusterAdmin,
+};
 use holdfast_gateway::roles::UserChange;
 use holdfast_model::{KeyspaceId, NodeId, RangeId};
 use holdfast_runtime::Deadline;
@@ -23,7 +25,11 @@ use crate::system::System;
 pub struct Admin(pub Arc<System>);
 
 impl ClusterAdmin for Admin {
-    fn change<'a>(&'a self, call: &'a Call, change: Change) -> Reply<'a, ChangeResponse> {
+    fn change<'a>(
+        &'a self,
+        call: &'a CallContext,
+        change: Change,
+    ) -> ApiFuture<'a, ChangeResponse> {
         Box::pin(execute(&self.0, change, call.deadline))
     }
 
@@ -37,7 +43,11 @@ impl ClusterAdmin for Admin {
         }
     }
 
-    fn peer_status<'a>(&'a self, call: &'a Call, node: NodeId) -> Reply<'a, v1::StatusResponse> {
+    fn peer_status<'a>(
+        &'a self,
+        call: &'a CallContext,
+        node: NodeId,
+    ) -> ApiFuture<'a, v1::StatusResponse> {
         Box::pin(self.0.health.peer_status(node, call.deadline))
     }
 
@@ -47,28 +57,36 @@ impl ClusterAdmin for Admin {
     }
 
     /// Compares the replicas of a range that this node leads.
-    fn check(&self, range: RangeId) -> Items<v1::CheckResponse> {
+    fn check(&self, range: RangeId) -> ApiStream<v1::CheckResponse> {
         self.0.checker.clone().check(range)
     }
 
-    fn look_for_keyspace<'a>(&'a self, call: &'a Call, name: &'a str) -> Reply<'a, ()> {
+    fn look_for_keyspace<'a>(&'a self, call: &'a CallContext, name: &'a str) -> ApiFuture<'a, ()> {
         Box::pin(self.0.context.metadata_watcher.look_for_keyspace(name, call.deadline))
     }
 
-    fn cut<'a>(&'a self, call: &'a Call, request: v1::CutRequest) -> Reply<'a, v1::CutResponse> {
+    fn cut<'a>(
+        &'a self,
+        call: &'a CallContext,
+        request: v1::CutRequest,
+    ) -> ApiFuture<'a, v1::CutResponse> {
         Box::pin(self.0.cuts.cut(request, call.deadline))
     }
 
     /// Returns a cut of one keyspace that concurrent requests share, and that keeps no marks.
-    fn shared_cut<'a>(&'a self, call: &'a Call, keyspace: &'a str) -> Reply<'a, v1::CutResponse> {
+    fn shared_cut<'a>(
+        &'a self,
+        call: &'a CallContext,
+        keyspace: &'a str,
+    ) -> ApiFuture<'a, v1::CutResponse> {
         Box::pin(self.0.cuts.shared_cut(keyspace, call.deadline))
     }
 
     fn release_marks<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: v1::ReleaseMarksRequest,
-    ) -> Reply<'a, v1::ReleaseMarksResponse> {
+    ) -> ApiFuture<'a, v1::ReleaseMarksResponse> {
         Box::pin(async move {
             self.0.backups.release_marks(&request, call.deadline).await?;
             Ok(v1::ReleaseMarksResponse {})
@@ -78,9 +96,9 @@ impl ClusterAdmin for Admin {
     /// Acquires, renews or releases the right to run a *schedule*, a series of backups.
     fn claim_schedule<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: v1::ClaimScheduleRequest,
-    ) -> Reply<'a, v1::ClaimScheduleResponse> {
+    ) -> ApiFuture<'a, v1::ClaimScheduleResponse> {
         // `None` for the cluster's own identity. A user may change only its own backup schedules.
         let user = (!call.identity.is_system()).then(|| call.identity.name());
         Box::pin(async move { self.0.backups.claim(&request, user, call.deadline).await })
@@ -88,9 +106,9 @@ impl ClusterAdmin for Admin {
 
     fn update_schedule<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: v1::UpdateScheduleRequest,
-    ) -> Reply<'a, v1::UpdateScheduleResponse> {
+    ) -> ApiFuture<'a, v1::UpdateScheduleResponse> {
         let user = (!call.identity.is_system()).then(|| call.identity.name());
         Box::pin(async move {
             let schedule = self.0.backups.update(&request, user, call.deadline).await?;
@@ -100,29 +118,29 @@ impl ClusterAdmin for Admin {
 
     fn list_schedules<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         _: v1::ListSchedulesRequest,
-    ) -> Reply<'a, v1::ListSchedulesResponse> {
+    ) -> ApiFuture<'a, v1::ListSchedulesResponse> {
         Box::pin(self.0.backups.list(call.deadline))
     }
 
     fn forget_schedule<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: v1::ForgetScheduleRequest,
-    ) -> Reply<'a, v1::ForgetScheduleResponse> {
+    ) -> ApiFuture<'a, v1::ForgetScheduleResponse> {
         Box::pin(async move {
             let existed = self.0.backups.forget(&request.name, call.deadline).await?;
             Ok(v1::ForgetScheduleResponse { existed })
         })
     }
 
-    fn look_for_range<'a>(&'a self, call: &'a Call, range: RangeId) -> Reply<'a, ()> {
+    fn look_for_range<'a>(&'a self, call: &'a CallContext, range: RangeId) -> ApiFuture<'a, ()> {
         Box::pin(self.0.context.metadata_watcher.look_for_range(range, call.deadline))
     }
 
     /// Brings this node's copy of the metadata up to date.
-    fn catch_up<'a>(&'a self, call: &'a Call) -> Reply<'a, ()> {
+    fn catch_up<'a>(&'a self, call: &'a CallContext) -> ApiFuture<'a, ()> {
         Box::pin(self.0.context.metadata_watcher.catch_up(call.deadline))
     }
 
@@ -130,14 +148,14 @@ impl ClusterAdmin for Admin {
     /// affected.
     fn mark_suspended<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         keyspace: KeyspaceId,
         is_suspended: bool,
-    ) -> Reply<'a, ()> {
+    ) -> ApiFuture<'a, ()> {
         Box::pin(self.0.keyspaces.mark_suspended(keyspace, is_suspended, call.deadline))
     }
 
-    fn users<'a>(&'a self, call: &'a Call) -> Reply<'a, AuthRecord> {
+    fn users<'a>(&'a self, call: &'a CallContext) -> ApiFuture<'a, AuthRecord> {
         Box::pin(async move { Ok(self.0.users.current_users(call.deadline).await?.users()) })
     }
 
@@ -147,11 +165,19 @@ impl ClusterAdmin for Admin {
         records.cluster.is_some().then(|| records.users())
     }
 
-    fn import_users<'a>(&'a self, call: &'a Call, change: UserChange<'a>) -> Reply<'a, ()> {
+    fn import_users<'a>(
+        &'a self,
+        call: &'a CallContext,
+        change: UserChange<'a>,
+    ) -> ApiFuture<'a, ()> {
         Box::pin(self.0.users.import_users(change, call.deadline))
     }
 
-    fn change_users<'a>(&'a self, call: &'a Call, change: UserChange<'a>) -> Reply<'a, ()> {
+    fn change_users<'a>(
+        &'a self,
+        call: &'a CallContext,
+        change: UserChange<'a>,
+    ) -> ApiFuture<'a, ()> {
         Box::pin(self.0.users.change_users(change, call.deadline))
     }
 }

@@ -6,7 +6,7 @@
 //! its Raft group, node 1 destroys it (`LocalReplicas`).
 //!
 //! A *range* is a shard that one Raft group replicates, and *range 0* stores the cluster's
-//! metadata. `Hosted` is a running replica on this node, and a `GroupId` names a range and one of
+//! metadata. `HostedReplica` is a running replica on this node, and a `GroupId` names a range and one of
 //! its replicas. The *journal* is the write-ahead log that holds the Raft logs of all of them. The
 //! *cluster map* lists the nodes, ranges and replicas. The *cluster version* determines which
 //! formats and features the nodes use.
@@ -31,7 +31,7 @@ use holdfast_env::{Clock, Entropy};
 use holdfast_gateway::MapCache;
 use holdfast_model::{ClusterId, NodeId, RangeId, ReplicaId, Splits, StoreId, millis};
 use holdfast_placement::Traffic;
-use holdfast_replica::{GroupId, Hosted};
+use holdfast_replica::{GroupId, HostedReplica};
 use holdfast_runtime::Pool;
 use holdfast_wire::peer::v1::{
     CreateReplicaRequest, CutStepRequest, CutStepResponse, DigestRequest, DigestResponse,
@@ -67,13 +67,13 @@ pub struct SystemDeps {
     /// which the node listens.
     pub is_client_address_set: bool,
     /// The connections to other nodes.
-    pub transport: Arc<dyn OtherNodes>,
+    pub transport: Arc<dyn PeerTransport>,
     /// The replicas.
     pub registry: Arc<dyn LocalReplicas>,
     /// The same replicas, with the operations that a recovery from a lost majority needs.
     pub recovering: Arc<dyn RecoveringReplicas>,
     /// The load of the node's reactors (the threads that run replicas) and ranges.
-    pub loads: Arc<dyn Loads>,
+    pub loads: Arc<dyn LoadMonitor>,
     /// The node's copy of the cluster map.
     pub map: Arc<MapCache>,
     /// Threads that may wait for a disk.
@@ -131,7 +131,7 @@ pub struct BootstrapSettings {
 /// The replicas of this node. Errors are texts for operators.
 pub trait LocalReplicas: Send + Sync + 'static {
     /// The running replicas, by range. Cost: a reference count.
-    fn hosted(&self) -> Arc<BTreeMap<RangeId, Arc<Hosted>>>;
+    fn hosted(&self) -> Arc<BTreeMap<RangeId, Arc<HostedReplica>>>;
 
     /// The replicas that do not run, each with the reason.
     fn not_running(&self) -> BTreeMap<GroupId, String>;
@@ -150,7 +150,7 @@ pub trait LocalReplicas: Send + Sync + 'static {
     fn unreadable(&self) -> BTreeMap<GroupId, String>;
 
     /// All replicas with a log on this node, whether or not they run.
-    fn logged(&self) -> Vec<GroupId>;
+    fn replicas_with_log(&self) -> Vec<GroupId>;
 
     /// Returns a guard to hold while a request to create replicas is processed. It only has to be
     /// kept alive: until it is dropped, a replica that is destroyed after this call cannot be
@@ -173,10 +173,10 @@ pub trait LocalReplicas: Send + Sync + 'static {
     fn note_removed(&self, group: GroupId) -> BoxFuture<'_, Result<(), String>>;
 
     /// Free disk space as one of three levels: enough, scarce or none.
-    fn room(&self) -> Room;
+    fn space_level(&self) -> Room;
 
     /// Details of the disk space for data. Cost: a few atomic loads.
-    fn space(&self) -> Space;
+    fn disk_status(&self) -> DiskStatus;
 
     /// The recent time of a journal sync; `None` while it is not known.
     fn sync_time(&self) -> Option<Duration> {
@@ -218,7 +218,7 @@ pub trait RecoveringReplicas: Send + Sync + 'static {
 
 /// The load of this node in the last minute, on which splits and placement depend. Shares are in
 /// thousandths. All methods are called for each report, about once a second, and must not block.
-pub trait Loads: Send + Sync + 'static {
+pub trait LoadMonitor: Send + Sync + 'static {
     /// Returns the busy share of the least busy reactor; `None` before a whole minute has passed.
     fn idlest_busy_milli(&self) -> Option<u32>;
 
@@ -243,7 +243,7 @@ pub struct RangeLoad {
 
 /// The disk space and disk health of this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Space {
+pub struct DiskStatus {
     /// Bytes that can be written before writes that add data are rejected; `None` before the disk
     /// is first polled.
     pub room_bytes: Option<u64>,
@@ -265,12 +265,12 @@ pub struct Space {
     pub does_disk_hang: bool,
     /// Whether the disk has been unresponsive briefly. The node then keeps its leaderships, but
     /// accepts no more.
-    pub is_disk_silent: bool,
+    pub is_disk_stalled: bool,
     /// Whether a memtable cannot be flushed, or could not until recently.
     pub do_flushes_fail: bool,
 }
 
-impl Space {
+impl DiskStatus {
     /// Describes a full disk: what it lacks, and how much of that it needs.
     pub fn shortage(&self) -> String {
         if let Some(free) = self.scarce_inodes {
@@ -336,30 +336,30 @@ pub trait NodeFiles: Send + Sync + 'static {
     ///
     /// # Errors
     /// It cannot be read.
-    fn founding(&self) -> Result<Option<BootstrapPlan>, String>;
+    fn load_bootstrap_plan(&self) -> Result<Option<BootstrapPlan>, String>;
 
     /// Stores the plan of a bootstrap durably.
     ///
     /// # Errors
     /// A disk operation failed: nothing was begun.
-    fn begin_founding(&self, plan: &BootstrapPlan) -> Result<(), String>;
+    fn save_bootstrap_plan(&self, plan: &BootstrapPlan) -> Result<(), String>;
 
     /// Removes the plan of a bootstrap that is finished.
     ///
     /// # Errors
     /// A disk operation failed: the next start finishes the bootstrap again.
-    fn end_founding(&self) -> Result<(), String>;
+    fn delete_bootstrap_plan(&self) -> Result<(), String>;
 
     /// Raises this node to the cluster version `version`, durably and irreversibly.
     ///
     /// # Errors
     /// A disk operation failed. Nothing that `version` allows may be written; try again.
-    fn raise(&self, version: u32) -> Result<(), String>;
+    fn raise_version(&self, version: u32) -> Result<(), String>;
 }
 
 /// The snapshots that this node could begin now.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Slots {
+pub struct SnapshotSlots {
     /// Snapshots it could receive.
     pub incoming: u32,
     /// Snapshots it could send.
@@ -368,7 +368,7 @@ pub struct Slots {
 
 /// The nodes that this node and its peers cannot reach over the connections that they open.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Reach {
+pub struct Reachability {
     /// The nodes that this node cannot reach.
     pub unreachable: BTreeSet<NodeId>,
     /// All other nodes, each with those that it cannot reach; `None` if its release does not report
@@ -382,11 +382,11 @@ pub type PendingResponse<T> = Result<BoxFuture<'static, Result<T, String>>, Stri
 
 /// The response stream of a node that reads one of its replicas. Dropping it cancels the read.
 /// Errors are texts for operators, and are empty if the node does not know the request.
-pub type Digests = BoxStream<'static, Result<DigestResponse, String>>;
+pub type DigestStream = BoxStream<'static, Result<DigestResponse, String>>;
 
 /// The connections to the other nodes: their state, and the requests that are sent over them.
 /// Errors are texts for operators.
-pub trait OtherNodes: Send + Sync + 'static {
+pub trait PeerTransport: Send + Sync + 'static {
     /// Keeps connections to `nodes` with these addresses, and to no others.
     fn set_nodes(&self, nodes: &BTreeMap<NodeId, String>);
 
@@ -411,7 +411,7 @@ pub trait OtherNodes: Send + Sync + 'static {
 
     /// The time for which `node` has been unreachable, at most since this node learned of it;
     /// `None` if it responds or is unknown.
-    fn silence(&self, node: NodeId) -> Option<Duration>;
+    fn unreachable_for(&self, node: NodeId) -> Option<Duration>;
 
     /// The time since `node` last responded to this node or was accepted by it, at most that since
     /// this node started. The map need not have it.
@@ -421,7 +421,7 @@ pub trait OtherNodes: Send + Sync + 'static {
     fn connected_for(&self, node: NodeId) -> Option<Duration>;
 
     /// The snapshots that this node could begin to receive and to send now.
-    fn free_slots(&self) -> Slots;
+    fn free_slots(&self) -> SnapshotSlots;
 
     /// Whether `node` responds and [can lead more](SystemHandler::can_lead_more). Cost: a round
     /// trip on a new connection.
@@ -431,7 +431,7 @@ pub trait OtherNodes: Send + Sync + 'static {
     fn is_reached(&self) -> bool;
 
     /// The level of free disk space of `node`, as last reported; enough if it has reported none.
-    fn room(&self, node: NodeId) -> Room;
+    fn space_level(&self, node: NodeId) -> Room;
 
     /// Whether inodes limit that space, as last reported.
     fn lacks_inodes(&self, _node: NodeId) -> bool {
@@ -446,7 +446,7 @@ pub trait OtherNodes: Send + Sync + 'static {
     fn do_flushes_fail(&self, node: NodeId) -> bool;
 
     /// The nodes that this node and its peers cannot reach, as last reported.
-    fn reach(&self) -> Reach;
+    fn reach(&self) -> Reachability;
 
     /// The recent round trips to the other nodes, including those that are unreachable now.
     fn round_trips(&self) -> Vec<v1::RoundTrip> {
@@ -482,14 +482,17 @@ pub trait OtherNodes: Send + Sync + 'static {
     fn note_address(&self, node: NodeId, address: &str);
 
     /// The map revisions that the reachable nodes last reported, each with the node's address.
-    fn maps(&self) -> Vec<(u64, String)>;
+    fn map_revisions(&self) -> Vec<(u64, String)>;
 
     /// Asks the node at `address` for its copy of the map.
     fn read_map(&self, address: &str, request: ReadMapRequest) -> PendingResponse<MapResponse>;
 
     /// Asks the node at `address` to take part in bootstrapping a cluster.
-    fn found(&self, address: &str, request: BootstrapRequest)
-    -> PendingResponse<BootstrapResponse>;
+    fn bootstrap(
+        &self,
+        address: &str,
+        request: BootstrapRequest,
+    ) -> PendingResponse<BootstrapResponse>;
 
     /// Asks the node at `address` to admit this empty node to its cluster.
     fn join(&self, address: &str, request: JoinRequest) -> PendingResponse<JoinResponse>;
@@ -509,13 +512,13 @@ pub trait OtherNodes: Send + Sync + 'static {
     fn status(&self, node: NodeId, request: ReportRequest) -> PendingResponse<v1::StatusResponse>;
 
     /// Closes the connections that were kept for reports.
-    fn end_reports(&self);
+    fn close_report_connections(&self);
 
     /// Asks `node` for the digests of a replica.
     ///
     /// # Errors
     /// The request cannot be sent.
-    fn digest(&self, node: NodeId, request: DigestRequest) -> Result<Digests, String>;
+    fn digest(&self, node: NodeId, request: DigestRequest) -> Result<DigestStream, String>;
 
     /// Asks `node` to create replicas.
     fn create_replicas(&self, node: NodeId, request: CreateReplicaRequest) -> PendingResponse<()>;
@@ -532,9 +535,9 @@ pub trait OtherNodes: Send + Sync + 'static {
 }
 
 /// Executes the requests of other nodes to this control plane. The transport calls it.
-pub trait SystemHandler: Send + Sync + 'static {
+pub trait PeerRequestHandler: Send + Sync + 'static {
     /// Gives this node its identity and replicas, if it is empty.
-    fn found(&self, request: BootstrapRequest) -> BoxFuture<'static, BootstrapResponse>;
+    fn bootstrap(&self, request: BootstrapRequest) -> BoxFuture<'static, BootstrapResponse>;
 
     /// Admits an empty node to the cluster, or returns the reason why not.
     fn join(&self, request: JoinRequest) -> BoxFuture<'static, JoinResponse>;
@@ -552,7 +555,7 @@ pub trait SystemHandler: Send + Sync + 'static {
     fn cut_step(&self, request: CutStepRequest) -> BoxFuture<'static, CutStepResponse>;
 
     /// Reads a replica of this node and returns its digests.
-    fn digest(&self, request: DigestRequest) -> Digests;
+    fn digest(&self, request: DigestRequest) -> DigestStream;
 
     /// Returns why `node` must never take part again: it was removed. A node that is not known
     /// (yet) is not refused.

@@ -82,21 +82,21 @@ pub use bootstrap::{BOOTSTRAP_NODES_MAX, Bootstrap};
 pub use consistency::ConsistencyVerdicts;
 // The traits that the node implements for this crate, and their data.
 pub use deps::{
-    BootstrapSettings, CertificateExpiry, CheckOptions, Digests, Loads, LocalReplicas, NodeFiles,
-    OtherNodes, PendingResponse, RangeLoad, Reach, RecoveringReplicas, Slots, Space, SystemDeps,
-    SystemHandler,
+    BootstrapSettings, CertificateExpiry, CheckOptions, DigestStream, DiskStatus, LoadMonitor,
+    LocalReplicas, NodeFiles, PeerRequestHandler, PeerTransport, PendingResponse, RangeLoad,
+    Reachability, RecoveringReplicas, SnapshotSlots, SystemDeps,
 };
-pub use health::{Health, RangeView};
+pub use health::{Health, RangeStatus};
 pub use leaders::LeaderTransfers;
 pub use moves::{MoveStats, MoveStatus};
-pub use own_node::{OwnNode, Phase};
+pub use own_node::{NodePhase, OwnNode};
 pub use quotas::{LimitedKeyspace, Quotas};
 pub use recovery::RecoveryParticipant;
 // `NodeFitness` is the state of all nodes' disks and connections, by which leaders are chosen.
 pub use shared::fitness::NodeFitness;
 pub use shared::voters::other_voters;
 pub use skew::ClockSkew;
-pub use splits::{SplitFigures, SplitStatus};
+pub use splits::{SplitStats, SplitStatus};
 pub use system::System;
 pub use upgrade::Upgrades;
 pub use users::Users;

@@ -11,7 +11,7 @@ use crate::deps::{NodeFiles, SystemDeps};
 /// The phases of a node's life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Phase {
+pub enum NodePhase {
     /// Opening its data.
     Starting = 0,
     /// Belongs to no cluster.
@@ -22,7 +22,7 @@ pub enum Phase {
     Stopping = 3,
 }
 
-impl Phase {
+impl NodePhase {
     /// Returns the name in status responses, where the last phase is called draining.
     pub fn name(self) -> &'static str {
         match self {
@@ -38,7 +38,7 @@ impl Phase {
 pub struct OwnNode {
     files: Arc<dyn NodeFiles>,
     phase: AtomicU8,
-    awaited: Mutex<Option<WaitReason>>,
+    wait_reason: Mutex<Option<WaitReason>>,
 }
 
 /// The reason why a node has not yet read range 0, which stores the cluster's metadata.
@@ -63,44 +63,44 @@ impl From<&str> for WaitReason {
 
 impl OwnNode {
     pub(crate) fn new(deps: &SystemDeps) -> Self {
-        let phase = AtomicU8::new(Phase::Starting as u8);
-        Self { files: deps.files.clone(), phase, awaited: Mutex::new(None) }
+        let phase = AtomicU8::new(NodePhase::Starting as u8);
+        Self { files: deps.files.clone(), phase, wait_reason: Mutex::new(None) }
     }
 
     /// Records what this node waits for; returns whether that has changed.
-    pub(crate) fn set_wait_reason(&self, awaited: impl Into<WaitReason>) -> bool {
-        let awaited = awaited.into();
-        self.awaited.lock().replace(awaited.clone()) != Some(awaited)
+    pub(crate) fn set_wait_reason(&self, wait_reason: impl Into<WaitReason>) -> bool {
+        let wait_reason = wait_reason.into();
+        self.wait_reason.lock().replace(wait_reason.clone()) != Some(wait_reason)
     }
 
     /// Returns what this node last waited for. That is outdated once it has read range 0.
-    pub fn awaited(&self) -> Option<String> {
-        self.last_wait_reason().map(|awaited| awaited.reason)
+    pub fn wait_reason(&self) -> Option<String> {
+        self.last_wait_reason().map(|wait_reason| wait_reason.reason)
     }
 
     /// Whether this node last waited for a bootstrap that cannot finish.
     pub(crate) fn is_bootstrap_stuck(&self) -> bool {
-        self.last_wait_reason().is_some_and(|awaited| awaited.is_stuck)
+        self.last_wait_reason().is_some_and(|wait_reason| wait_reason.is_stuck)
     }
 
     fn last_wait_reason(&self) -> Option<WaitReason> {
-        let awaited = self.awaited.lock().clone();
-        awaited.filter(|_| matches!(self.phase(), Phase::Empty | Phase::Serving))
+        let wait_reason = self.wait_reason.lock().clone();
+        wait_reason.filter(|_| matches!(self.phase(), NodePhase::Empty | NodePhase::Serving))
     }
 
     /// Returns the phase the node is in.
-    pub fn phase(&self) -> Phase {
+    pub fn phase(&self) -> NodePhase {
         match self.phase.load(Ordering::Acquire) {
-            0 => Phase::Starting,
-            3 => Phase::Stopping,
-            _ if self.files.membership().is_none() => Phase::Empty,
-            _ => Phase::Serving,
+            0 => NodePhase::Starting,
+            3 => NodePhase::Stopping,
+            _ if self.files.membership().is_none() => NodePhase::Empty,
+            _ => NodePhase::Serving,
         }
     }
 
     /// Sets the phase. [`NodePhase::Empty`] need not be set: it follows from the missing
     /// membership.
-    pub fn set_phase(&self, phase: Phase) {
+    pub fn set_phase(&self, phase: NodePhase) {
         self.phase.store(phase as u8, Ordering::Release);
     }
 

@@ -18,7 +18,7 @@ use crate::bootstrap::{AutoBootstrap, Bootstrap, Joiner};
 use crate::consistency::{CheckScheduler, ConsistencyChecker, ConsistencyVerdicts, DigestReader};
 use crate::control::{ControlLoop, Driver};
 use crate::cuts::Cuts;
-use crate::deps::{BootstrapSettings, Digests, SystemDeps, SystemHandler};
+use crate::deps::{BootstrapSettings, DigestStream, PeerRequestHandler, SystemDeps};
 use crate::health::Health;
 use crate::keyspaces::{KeyspaceReconciler, Keyspaces, ReplacementProblems, ReplicaCreator};
 use crate::leaders::LeaderTransfers;
@@ -27,7 +27,7 @@ use crate::moves::{
     ReplicaCleanup,
 };
 use crate::nodes::{NodeAdmission, RecordUpdater};
-use crate::own_node::{OwnNode, Phase};
+use crate::own_node::{NodePhase, OwnNode};
 use crate::quotas::{LiveDataCounter, Quotas};
 use crate::recovery::{RecoveryCoordinator, RecoveryParticipant};
 use crate::shared::Context;
@@ -152,7 +152,7 @@ impl System {
         let context = &self.context;
         context.system_range.attach(kv);
         context.metadata_watcher.connect();
-        context.own.set_phase(Phase::Serving);
+        context.own.set_phase(NodePhase::Serving);
         // A seed of the simulation replays the same run only if this order stays the same.
         tasks.spawn_until_stop(self.bootstrap.clone().resume());
         self.spawn(tasks, RoundTimer::new(context));
@@ -190,8 +190,8 @@ impl System {
     }
 }
 
-impl SystemHandler for Arc<System> {
-    fn found(&self, request: wire::FoundRequest) -> BoxFuture<'static, wire::FoundResponse> {
+impl PeerRequestHandler for Arc<System> {
+    fn bootstrap(&self, request: wire::FoundRequest) -> BoxFuture<'static, wire::FoundResponse> {
         let system = self.clone();
         Box::pin(async move { system.bootstrap.on_bootstrap_request(request).await })
     }
@@ -217,7 +217,7 @@ impl SystemHandler for Arc<System> {
         Box::pin(async move { system.cuts.on_step(request).await })
     }
 
-    fn digest(&self, request: wire::DigestRequest) -> Digests {
+    fn digest(&self, request: wire::DigestRequest) -> DigestStream {
         self.digests.clone().digest_here(request)
     }
 
@@ -251,8 +251,8 @@ impl SystemHandler for Arc<System> {
     }
 
     fn can_lead_more(&self) -> bool {
-        self.own.phase() != Phase::Stopping
-            && !self.context.registry.space().is_disk_silent
+        self.own.phase() != NodePhase::Stopping
+            && !self.context.registry.disk_status().is_disk_stalled
             && !self.fitness.refuses_leaderships()
     }
 

@@ -131,7 +131,7 @@ impl VersionFollower {
 
     /// Raises this node to `version`, which cannot be undone. Refuses while another node runs a
     /// binary that does not support `version`, since that node would be cut off.
-    async fn raise(&self, version: u32) -> Result<(), String> {
+    async fn raise_version(&self, version: u32) -> Result<(), String> {
         assert!(version <= self.context.versions.newest(), "this binary supports the version");
         let map = self.context.map.load();
         let announced =
@@ -142,7 +142,7 @@ impl VersionFollower {
         let files = self.context.files.clone();
         self.context
             .pool
-            .run(move || files.raise(version))
+            .run(move || files.raise_version(version))
             .await
             .map_err(|error| error.to_string())?
     }
@@ -196,7 +196,7 @@ impl ControlLoop for VersionFollower {
         let versions = &self.context.versions;
         self.is_late = false;
         if wanted > versions.current() && versions.outdated(wanted).is_none() {
-            match self.raise(wanted).await {
+            match self.raise_version(wanted).await {
                 Ok(()) => tracing::info!(version = wanted, "upgraded to the cluster version"),
                 Err(problem) => {
                     self.is_late = true;

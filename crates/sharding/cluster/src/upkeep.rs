@@ -16,7 +16,7 @@
 //!   *cluster version*, the feature level of all nodes.
 //! * The *child* of a split is its new range.
 //! * A *round* is one pass of this loop.
-//! * The `registry` holds this node's replicas, each as a `Hosted`.
+//! * The `registry` holds this node's replicas, each as a `HostedReplica`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use holdfast_gateway::api::ApiError;
 use holdfast_kv::command::{Condition, Configure};
 use holdfast_kv::{Command, Operation};
 use holdfast_model::{History, RangeId, Splits};
-use holdfast_replica::{Hosted, LeaderInfo};
+use holdfast_replica::{HostedReplica, LeaderInfo};
 use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::RangeRecord;
 use prost::Message;
@@ -35,7 +35,7 @@ use prost::Message;
 use crate::consistency::Quarantine;
 use crate::control::{ControlLoop, TICK, Trigger};
 use crate::leaders::{Balancer, Evacuation, LeaderTransfers};
-use crate::own_node::Phase;
+use crate::own_node::NodePhase;
 use crate::quotas::Quotas;
 use crate::shared::Context;
 use crate::system_range::layout::{self, Records, may_publish};
@@ -101,7 +101,7 @@ impl RangeUpkeep {
         self.evacuation.evacuate().await;
         let records = self.context.system_range.load();
         self.quarantine.enforce(&records).await;
-        if self.context.registry.space().does_disk_hang {
+        if self.context.registry.disk_status().does_disk_hang {
             // Nothing that follows can be written here, and waiting for it would keep the ranges
             // that are still led here from their next leader.
             return;
@@ -119,7 +119,7 @@ impl RangeUpkeep {
 
     /// Configures a range that has no configuration yet, whose keyspace's settings have changed, or
     /// for which the cluster version allows a newer apply version.
-    async fn configure(&self, hosted: &Hosted, records: &Records) {
+    async fn configure(&self, hosted: &HostedReplica, records: &Records) {
         let range = &hosted.range;
         let keyspace = records.keyspace_with_id(range.keyspace.0).map(|(_, keyspace)| keyspace);
         let wanted = keyspace.and_then(|k| k.history).or(hosted.descriptor.history);
@@ -151,7 +151,7 @@ impl RangeUpkeep {
     }
 
     /// Whether a range should accept splits. One that is planned finishes whatever the setting is.
-    fn may_split(&self, hosted: &Hosted, records: &Records) -> bool {
+    fn may_split(&self, hosted: &HostedReplica, records: &Records) -> bool {
         let range = &hosted.range;
         if let Some((_, keyspace)) = records.keyspace_with_id(range.keyspace.0) {
             let splits = Splits::from(keyspace.splits());
@@ -207,7 +207,7 @@ impl ControlLoop for RangeUpkeep {
     }
 
     async fn step(&mut self) -> Trigger {
-        if self.context.own.phase() == Phase::Serving {
+        if self.context.own.phase() == NodePhase::Serving {
             self.note_leaders();
             self.round().await;
             let replicas = u32::try_from(self.context.registry.hosted().len()).unwrap_or(u32::MAX);

@@ -23,7 +23,7 @@ use crate::permissions::Authorizer;
 use crate::query::{Query, ReadSpec};
 use crate::router::Router;
 use crate::topology::{Locator, Topology};
-use crate::types::{ApiError, Call, ClusterAdmin, ReadLevel, RequiredRole};
+use crate::types::{ApiError, CallContext, ClusterAdmin, ReadLevel, RequiredRole};
 use crate::validation::keyspace_name;
 
 /// Minimum time limit for checking a caller at a replica, however short the request's deadline is.
@@ -51,8 +51,12 @@ impl Admission {
 
     /// Admits a request to `keyspace`. If this node's copy of the map lacks the keyspace, range 0
     /// is consulted first, so that no request is rejected because the copy lags.
-    pub(crate) async fn check_access(&self, call: &Call, keyspace: &str) -> Result<(), ApiError> {
-        self.topology.local.admit()?;
+    pub(crate) async fn check_access(
+        &self,
+        call: &CallContext,
+        keyspace: &str,
+    ) -> Result<(), ApiError> {
+        self.topology.local.check_serving()?;
         // Checked before any message repeats the name.
         at_most("keyspace name size in bytes", NAME_BYTES_MAX, keyspace.len())?;
         // Only callers with some permission in a keyspace (`Verb::Any`) may learn whether it
@@ -61,8 +65,8 @@ impl Admission {
         // A caller that the cluster's rules reject may still be one of the keyspace's own users.
         match self.authorizer.authorize(&call.identity, access) {
             Err(error)
-                if error.is_about_caller()
-                    && call.identity.may_be_of_keyspace()
+                if error.is_auth_failure()
+                    && call.identity.may_be_keyspace_user()
                     && self.authorizer.may_be_keyspace_user(&call.identity, keyspace) =>
             {
                 return self.check_own_user(call, keyspace).await;
@@ -96,7 +100,7 @@ impl Admission {
     /// keyspace as for one that does not exist.
     pub(crate) async fn find_range(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         range: RangeId,
         unknown: fn(String) -> ApiError,
@@ -127,7 +131,7 @@ impl Admission {
     /// of the keyspace's own users. Any later rejection would reveal that the keyspace exists.
     fn check_own_user<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         keyspace: &'a str,
     ) -> BoxFuture<'a, Result<(), ApiError>> {
         Box::pin(async move {
@@ -143,7 +147,7 @@ impl Admission {
             let deadline = call.deadline.max(Deadline::after(CALLER_CHECK_MIN));
             // Checks with a linearizable read, which may be forwarded to another node, whether the
             // caller is one of the keyspace's users.
-            let call = &Call { identity: who.clone(), deadline, direct: false };
+            let call = &CallContext { identity: who.clone(), deadline, direct: false };
             self.router
                 .read(call, locator, &ReadSpec::default(), &Query::Role(role))
                 .await
@@ -154,7 +158,7 @@ impl Admission {
     /// Checks that the caller has `role` in an etcd keyspace, by the state of this node.
     pub(crate) async fn require(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         role: RequiredRole,
     ) -> Result<(), ApiError> {
@@ -169,7 +173,7 @@ impl Admission {
     /// yet that authentication was enabled.
     pub(crate) async fn require_role_at_leader(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         role: RequiredRole,
     ) -> Result<(), ApiError> {
@@ -177,9 +181,9 @@ impl Admission {
         let locator = self.topology.etcd_range(keyspace)?;
         let spec = ReadSpec::default();
         let deadline = call.deadline.min(Deadline::after(LEADER_WAIT));
-        let soon = Call { deadline, ..call.clone() };
+        let soon = CallContext { deadline, ..call.clone() };
         match self.router.read(&soon, locator, &spec, &Query::Role(role)).await {
-            Err(error) if error.is_late() || error.is_elsewhere() => {
+            Err(error) if error.is_late() || error.may_retry_elsewhere() => {
                 // Boxed, since few requests get this far.
                 Box::pin(self.require(call, keyspace, role)).await
             }
@@ -207,7 +211,7 @@ mod tests {
         let admission =
             Admission::new(shared.topology.clone(), shared.authorizer.clone(), router, cluster);
         let find = async |id, direct| {
-            let call = Call { direct, ..call() };
+            let call = CallContext { direct, ..call() };
             admission.find_range(&call, "", RangeId(id), ApiError::UnknownRange).await
         };
         assert!(matches!(find(2, true).await, Err(ApiError::NotHere(_))), "it asks no other node");

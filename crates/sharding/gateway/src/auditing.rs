@@ -14,8 +14,8 @@
 //!
 //! Types from other modules:
 //! * `Steps` describes a request: its class (such as read, write or admin), its method, and its
-//!   keys. `Steps::Whole` has a text in place of keys.
-//! * `Audit` is the log with its settings. An `AuditedCall` is a described request that these
+//!   keys. `Steps::Action` has a text in place of keys.
+//! * `Audit` is the log with its settings. An `AuditedRequest` is a described request that these
 //!   settings may record.
 
 use std::fmt::Display;
@@ -28,11 +28,13 @@ use holdfast_kv as kv;
 use holdfast_runtime::Deadline;
 use holdfast_runtime::request::RequestId;
 
-use crate::audit::{Audit, AuditedCall, Class, Common, Ended, Records, Steps, Who};
+use crate::audit::{
+    Audit, AuditedCaller, AuditedRequest, Class, CommonFields, Records, RequestOutcome, Steps,
+};
 use crate::parts::GatewayParts;
 use crate::permissions::Authorizer;
 use crate::topology::Topology;
-use crate::types::{ApiError, ApiResponse, Call, ItemFound, ItemWritten, Reply};
+use crate::types::{ApiError, ApiFuture, ApiResponse, CallContext, ItemFound, ItemWritten};
 
 /// Writes the records of requests to the audit log.
 pub(crate) struct Auditor {
@@ -56,11 +58,11 @@ pub(crate) struct AuditContext<'a> {
 struct PendingRecords<'a> {
     auditor: &'a Auditor,
     audit: &'a Audit,
-    call: &'a Call,
-    audited: AuditedCall,
+    call: &'a CallContext,
+    audited: AuditedRequest,
     request: RequestId,
     /// The caller, if it was identified before the request, which may change the users.
-    who: Option<Who>,
+    who: Option<AuditedCaller>,
     /// Bytes that are reserved in the audit log for the records.
     reserved_bytes: usize,
     /// Whether the request has started and not completed. If so, dropping this writes its records.
@@ -81,10 +83,10 @@ impl Auditor {
     #[inline]
     pub(crate) fn audited(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: Option<&str>,
         describe: impl FnOnce() -> Steps,
-    ) -> Option<AuditedCall> {
+    ) -> Option<AuditedRequest> {
         let audit = self.audit.as_ref()?;
         if call.identity.is_system() { None } else { audit.audited(keyspace, describe) }
     }
@@ -93,7 +95,7 @@ impl Auditor {
     #[inline]
     pub(crate) fn prepare<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         keyspace: &str,
         describe: impl FnOnce() -> Steps,
     ) -> AuditContext<'a> {
@@ -103,38 +105,38 @@ impl Auditor {
     /// Does the same for a change of a whole keyspace.
     pub(crate) fn prepare_for_keyspace<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         method: &'static str,
         keyspace: &str,
     ) -> AuditContext<'a> {
-        self.prepare(call, keyspace, || Steps::Whole(Class::Admin, method, String::new()))
+        self.prepare(call, keyspace, || Steps::Action(Class::Admin, method, String::new()))
     }
 
     /// Does the same for the replacement of the keyspace `name` by the keyspace `with`.
     pub(crate) fn prepare_for_replacement<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         method: &'static str,
         name: &str,
         with: &str,
     ) -> AuditContext<'a> {
-        self.prepare(call, name, || Steps::Whole(Class::Admin, method, format!("with {with}")))
+        self.prepare(call, name, || Steps::Action(Class::Admin, method, format!("with {with}")))
     }
 
     /// Does the same for a change of the cluster, or of the part of it that `target` names.
     pub(crate) fn prepare_for_cluster<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         method: &'static str,
         target: impl Display,
     ) -> AuditContext<'a> {
-        self.prepare_for_change(call, || Steps::Whole(Class::Admin, method, target.to_string()))
+        self.prepare_for_change(call, || Steps::Action(Class::Admin, method, target.to_string()))
     }
 
     /// Does the same for a change of the cluster with these steps.
     pub(crate) fn prepare_for_change<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         describe: impl FnOnce() -> Steps,
     ) -> AuditContext<'a> {
         self.new_context(call, self.audited(call, None, describe))
@@ -142,14 +144,22 @@ impl Auditor {
 
     /// Returns the context of a request that starts now.
     #[inline]
-    fn new_context<'a>(&'a self, call: &'a Call, audited: Option<AuditedCall>) -> AuditContext<'a> {
+    fn new_context<'a>(
+        &'a self,
+        call: &'a CallContext,
+        audited: Option<AuditedRequest>,
+    ) -> AuditContext<'a> {
         let reject_not_before = self.authorizer.reject_not_before(&call.identity);
         let pending = audited.and_then(|audited| self.pending(call, audited));
         AuditContext { authorizer: &self.authorizer, reject_not_before, pending }
     }
 
     /// Returns the records to write once the request completes; `None` if auditing is disabled.
-    fn pending<'a>(&'a self, call: &'a Call, audited: AuditedCall) -> Option<PendingRecords<'a>> {
+    fn pending<'a>(
+        &'a self,
+        call: &'a CallContext,
+        audited: AuditedRequest,
+    ) -> Option<PendingRecords<'a>> {
         Some(PendingRecords {
             auditor: self,
             audit: self.audit.as_deref()?,
@@ -165,20 +175,20 @@ impl Auditor {
     /// Writes the records of `audited` for a request that completed immediately.
     pub(crate) fn record<T>(
         &self,
-        call: &Call,
-        audited: Option<AuditedCall>,
+        call: &CallContext,
+        audited: Option<AuditedRequest>,
         result: &Result<T, ApiError>,
     ) {
         if let Some(mut pending) = audited.and_then(|audited| self.pending(call, audited)) {
-            pending.end(&result.as_ref().map_or_else(Ended::Failed, plain_outcome));
+            pending.end(&result.as_ref().map_or_else(RequestOutcome::Failed, plain_outcome));
         }
     }
 
     /// Adds the records of `audited` to a stream, and delays the error of a rejected caller.
     pub(crate) fn audit_stream<T: Send + 'static>(
         self: &Arc<Self>,
-        call: &Call,
-        audited: Option<AuditedCall>,
+        call: &CallContext,
+        audited: Option<AuditedRequest>,
         items: BoxStream<'static, Result<T, ApiError>>,
     ) -> BoxStream<'static, Result<T, ApiError>> {
         // If every caller may do everything, a refusal has nothing to hide.
@@ -199,7 +209,7 @@ impl Auditor {
             let first = items.next().await;
             if let Some(mut pending) = pending {
                 pending.end(&match &first {
-                    Some(Err(error)) => Ended::Failed(error),
+                    Some(Err(error)) => RequestOutcome::Failed(error),
                     _ => plain_outcome(&()),
                 });
             }
@@ -219,11 +229,11 @@ impl Auditor {
     /// refusal.
     pub(crate) fn record_if_denied(
         &self,
-        call: &Call,
+        call: &CallContext,
         method: &'static str,
         allowed: Result<(), ApiError>,
     ) -> Result<(), ApiError> {
-        let steps = || Steps::Whole(Class::Check, method, String::new());
+        let steps = || Steps::Action(Class::Check, method, String::new());
         self.record(call, self.audited(call, None, steps), &allowed);
         allowed
     }
@@ -237,7 +247,7 @@ impl PendingRecords<'_> {
     /// its records.
     fn begin(&mut self) -> Result<(), ApiError> {
         if self.audited.is_recorded() {
-            self.reserved_bytes = self.audit.promise(&self.audited)?;
+            self.reserved_bytes = self.audit.reserve(&self.audited)?;
             self.who = Some(self.caller());
         }
         self.is_running = true;
@@ -245,10 +255,12 @@ impl PendingRecords<'_> {
     }
 
     /// Records the request, if the settings require that.
-    fn end(&mut self, ended: &Ended<'_>) {
+    fn end(&mut self, ended: &RequestOutcome<'_>) {
         self.is_running = false;
-        if let (Ended::LoggedIn, Steps::Whole(_, _, name)) = (ended, &self.audited.steps) {
-            self.who = Some(Who { name: name.clone(), proven: "password", ..self.caller() });
+        if let (RequestOutcome::LoggedIn, Steps::Action(_, _, name)) = (ended, &self.audited.steps)
+        {
+            self.who =
+                Some(AuditedCaller { name: name.clone(), proven: "password", ..self.caller() });
         }
         let (this, mut records) = (&*self, None::<Records>);
         // Reads come last: a request with too many steps could hide its changes behind them.
@@ -263,7 +275,7 @@ impl PendingRecords<'_> {
         self.audit.push(records, std::mem::take(&mut self.reserved_bytes));
     }
 
-    fn caller(&self) -> Who {
+    fn caller(&self) -> AuditedCaller {
         self.auditor.authorizer.who(&self.call.identity, self.audited.keyspace.as_deref())
     }
 
@@ -276,7 +288,7 @@ impl PendingRecords<'_> {
                 &identified
             }
         };
-        self.audit.records(&Common {
+        self.audit.records(&CommonFields {
             wall: self.auditor.clock.wall(),
             request: self.request,
             node: self.auditor.topology.local.node(),
@@ -290,7 +302,7 @@ impl PendingRecords<'_> {
 impl Drop for PendingRecords<'_> {
     fn drop(&mut self) {
         if self.is_running {
-            self.end(&Ended::Left);
+            self.end(&RequestOutcome::Unknown);
         }
     }
 }
@@ -299,8 +311,11 @@ impl Drop for PendingRecords<'_> {
 pub(crate) trait WithAudit<'a, T> {
     /// Boxes the request, with its records if it can have any. `outcome_of` derives the outcome
     /// from the response. A rejected caller is delayed afterwards.
-    fn with_audit(self, context: AuditContext<'a>, outcome_of: fn(&T) -> Ended<'_>)
-    -> Reply<'a, T>;
+    fn with_audit(
+        self,
+        context: AuditContext<'a>,
+        outcome_of: fn(&T) -> RequestOutcome<'_>,
+    ) -> ApiFuture<'a, T>;
 }
 
 impl<'a, T, F> WithAudit<'a, T> for F
@@ -312,8 +327,8 @@ where
     fn with_audit(
         self,
         context: AuditContext<'a>,
-        outcome_of: fn(&T) -> Ended<'_>,
-    ) -> Reply<'a, T> {
+        outcome_of: fn(&T) -> RequestOutcome<'_>,
+    ) -> ApiFuture<'a, T> {
         let AuditContext { authorizer, reject_not_before, pending } = context;
         match pending {
             None => authorizer.with_rejection_delay(self, reject_not_before),
@@ -328,15 +343,15 @@ impl<'a> PendingRecords<'a> {
     /// compiled for each method.
     fn wrap<T: Send + 'a>(
         mut self,
-        call: Reply<'a, T>,
+        call: ApiFuture<'a, T>,
         reject_not_before: Option<Deadline>,
-        outcome_of: fn(&T) -> Ended<'_>,
-    ) -> Reply<'a, T> {
+        outcome_of: fn(&T) -> RequestOutcome<'_>,
+    ) -> ApiFuture<'a, T> {
         let auditor = self.auditor;
         let with_audit = async move {
             self.begin()?;
             let result = call.await;
-            self.end(&result.as_ref().map_or_else(Ended::Failed, outcome_of));
+            self.end(&result.as_ref().map_or_else(RequestOutcome::Failed, outcome_of));
             result
         };
         auditor.authorizer.with_rejection_delay(with_audit, reject_not_before)
@@ -344,47 +359,54 @@ impl<'a> PendingRecords<'a> {
 }
 
 /// The outcome of a successful request without a revision.
-pub(crate) fn plain_outcome<T>(_: &T) -> Ended<'_> {
-    Ended::Done { revision: 0, has_changed: true }
+pub(crate) fn plain_outcome<T>(_: &T) -> RequestOutcome<'_> {
+    RequestOutcome::Done { revision: 0, has_changed: true }
 }
 
 /// The outcome of a login.
-pub(crate) fn login_outcome<T>(_: &T) -> Ended<'_> {
-    Ended::LoggedIn
+pub(crate) fn login_outcome<T>(_: &T) -> RequestOutcome<'_> {
+    RequestOutcome::LoggedIn
 }
 
 /// The outcome of a successful request, at the revision of its response.
-pub(crate) fn outcome_at_revision<T>(response: &ApiResponse<T>) -> Ended<'_> {
+pub(crate) fn outcome_at_revision<T>(response: &ApiResponse<T>) -> RequestOutcome<'_> {
     outcome_if_changed(response, true)
 }
 
 /// The outcome of a request that may have changed nothing.
-pub(crate) fn outcome_if_changed<T>(response: &ApiResponse<T>, has_changed: bool) -> Ended<'_> {
-    Ended::Done { revision: response.header.revision.0, has_changed }
+pub(crate) fn outcome_if_changed<T>(
+    response: &ApiResponse<T>,
+    has_changed: bool,
+) -> RequestOutcome<'_> {
+    RequestOutcome::Done { revision: response.header.revision.0, has_changed }
 }
 
 /// The outcome of a write or a transaction.
-pub(crate) fn write_outcome(response: &ApiResponse<kv::Outcome>) -> Ended<'_> {
-    Ended::Ran(response.header.revision.0, &response.value)
+pub(crate) fn write_outcome(response: &ApiResponse<kv::Outcome>) -> RequestOutcome<'_> {
+    RequestOutcome::Executed(response.header.revision.0, &response.value)
 }
 
 /// The outcome of a read with etcd's semantics.
-pub(crate) fn etcd_read_outcome(response: &ApiResponse<kv::EtcdOutcome>) -> Ended<'_> {
-    Ended::Read(response.header.revision.0, &response.value)
+pub(crate) fn etcd_read_outcome(response: &ApiResponse<kv::EtcdOutcome>) -> RequestOutcome<'_> {
+    RequestOutcome::Read(response.header.revision.0, &response.value)
 }
 
 /// The outcomes of the writes of a batch.
-pub(crate) fn batch_write_outcome(response: &ApiResponse<Vec<ItemWritten>>) -> Ended<'_> {
-    let ends =
-        response.value.iter().map(|item| item.as_ref().map_or_else(Ended::Failed, write_outcome));
-    Ended::Items(ends.collect())
+pub(crate) fn batch_write_outcome(response: &ApiResponse<Vec<ItemWritten>>) -> RequestOutcome<'_> {
+    let ends = response
+        .value
+        .iter()
+        .map(|item| item.as_ref().map_or_else(RequestOutcome::Failed, write_outcome));
+    RequestOutcome::Items(ends.collect())
 }
 
 /// The outcomes of the reads of a batch.
-pub(crate) fn batch_get_outcome(response: &ApiResponse<Vec<ItemFound>>) -> Ended<'_> {
-    let ends =
-        response.value.iter().map(|item| item.as_ref().map_or_else(Ended::Failed, plain_outcome));
-    Ended::Items(ends.collect())
+pub(crate) fn batch_get_outcome(response: &ApiResponse<Vec<ItemFound>>) -> RequestOutcome<'_> {
+    let ends = response
+        .value
+        .iter()
+        .map(|item| item.as_ref().map_or_else(RequestOutcome::Failed, plain_outcome));
+    RequestOutcome::Items(ends.collect())
 }
 
 #[cfg(test)]
@@ -484,8 +506,8 @@ mod tests {
         let remote = "192.0.2.7:9".parse().unwrap();
         let identity = Identity::of_connection(&Ends::plain(remote, remote).into());
         let request = v1::DropKeyspaceRequest { name: "team".to_owned(), force: false, id: 0 };
-        let refused = gateway.change(&Call { identity, ..call() }, request).await;
-        assert!(refused.unwrap_err().is_about_caller());
+        let refused = gateway.change(&CallContext { identity, ..call() }, request).await;
+        assert!(refused.unwrap_err().is_auth_failure());
         let told = told(&gateway);
         let [record] = told.as_slice() else { panic!("{told:?}") };
         let tried =
@@ -503,10 +525,10 @@ mod tests {
             assert_eq!(read.len(), expected, "{level:?}");
             let range = r#""method":"scan","key":"a","end":"b","outcome":"ok"}"#;
             assert!(read.iter().all(|record| record.ends_with(range)), "{read:?}");
-            let nobody = Call { identity: Identity::ANONYMOUS, ..call() };
+            let nobody = CallContext { identity: Identity::ANONYMOUS, ..call() };
             let get = Get { key: "k".into(), ..Get::default() };
             let refused = gateway.get(&nobody, get).await.unwrap_err();
-            assert!(refused.is_about_caller(), "{refused}");
+            assert!(refused.is_auth_failure(), "{refused}");
             let refusals = told(&gateway);
             let [record] = refusals.as_slice() else { panic!("{refusals:?}") };
             assert!(record.contains(r#""method":"get","key":"k","outcome":"#), "{record}");
@@ -520,7 +542,7 @@ mod tests {
         let audit = gateway.shared.parts.audit.as_ref().unwrap();
         let steps = || Steps::Keys(Class::Write, "put", vec!["k".into()]);
         let audited = gateway.shared.auditor.audited(&call(), None, steps).unwrap();
-        while audit.promise(&audited).is_ok() {}
+        while audit.reserve(&audited).is_ok() {}
         let refused = gateway.write(&call(), put()).await.unwrap_err();
         assert!(matches!(refused, ApiError::Overloaded { .. }), "{refused}");
         assert!(gateway.scan(&call(), Scan::default()).next().await.unwrap().is_ok());

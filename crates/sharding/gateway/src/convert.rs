@@ -18,7 +18,7 @@ use holdfast_kv::command::{Compare, Grant};
 use holdfast_model::{ClusterId, LeaseId, NodeId, RangeEpoch, RangeId, Revision, Term, millis};
 use holdfast_wire::v1;
 
-use crate::types::{ApiError, Header, Point, ReadLevel, Staleness};
+use crate::types::{ApiError, Header, HistoryPoint, ReadLevel, Staleness};
 
 /// Converts a *guard*, the condition that a client still holds a lock, to the first compare of a
 /// transaction.
@@ -137,7 +137,7 @@ pub fn level_from(level: v1::ReadLevel) -> ReadLevel {
 }
 
 /// Converts the revision and time at which `range` was read.
-pub fn point(range: RangeId, point: Point) -> v1::ReadPoint {
+pub fn point(range: RangeId, point: HistoryPoint) -> v1::ReadPoint {
     v1::ReadPoint { revision: point.revision.0, clock_ms: point.clock_ms, range_id: range.0 }
 }
 

@@ -176,7 +176,7 @@ pub(crate) fn engine_error(error: kv::Error) -> ApiError {
         kv::Error::Future { newest } => ApiError::FutureRevision { newest: newest.0 },
         kv::Error::WrongSpan { epoch } => ApiError::wrong_span(epoch, error.to_string()),
         kv::Error::Invalid { .. } => ApiError::Invalid(error.to_string()),
-        kv::Error::Unsettled => ApiError::NotReady(error.to_string()),
+        kv::Error::ConcurrentChange => ApiError::NotReady(error.to_string()),
         kv::Error::Canceled => ApiError::Deadline(error.to_string()),
         // The replica retires itself; another one may serve what this one has lost.
         damaged if damaged.is_corruption() => ApiError::NotHere(damaged.to_string()),

@@ -80,14 +80,14 @@ mod wire_form;
 
 use holdfast_access::{arrivals, charges, errors, hot_keys, lock_owners, rates};
 
-pub use arrivals::{Arrival, Arrivals};
+pub use arrivals::{ReceiveBudget, ReceiveReservation};
 pub use disk::{DiskReader, READS_MAX};
 pub use forward::{ForwardError, ForwardHandler, ForwardSender};
-pub use holdfast_access::lingering::Lingering;
+pub use holdfast_access::lingering::DrainingBody;
 pub use holdfast_access::{audit, auth, excerpt, limits, origin, roles, users};
 pub use map::MapCache;
 pub use map_feed::MapUpdate;
-pub use router::{ShownRevisions, answer_by};
-pub use timing::{Arrived, Outcome, RequestName, TimedRequest};
-pub use transactions::{BlockedPart, BlockedParts};
+pub use router::{SeenRevisionsView, response_deadline};
+pub use timing::{Outcome, RequestName, RequestStart, TimedRequest};
+pub use transactions::{BlockedTransaction, BlockedTransactions};
 pub use watch_budget::WatchBudget;

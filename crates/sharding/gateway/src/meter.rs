@@ -17,7 +17,7 @@ use crate::auth::Identity;
 use crate::monitoring::{Activities, Attribution};
 use crate::parts::GatewayParts;
 use crate::permissions::Authorizer;
-use crate::types::{ApiError, Call};
+use crate::types::{ApiError, CallContext};
 use crate::{MapCache, WatchBudget};
 
 /// Finds the counters for requests.
@@ -82,16 +82,16 @@ impl Meter {
     }
 
     /// Begins to measure a read, unless the cluster itself makes it.
-    pub(crate) fn read(&self, call: &Call, keyspace: &str) -> Option<Measurement<'_>> {
+    pub(crate) fn read(&self, call: &CallContext, keyspace: &str) -> Option<Measurement<'_>> {
         self.begin(call, keyspace, false)
     }
 
     /// Does the same for a write.
-    pub(crate) fn write(&self, call: &Call, keyspace: &str) -> Option<Measurement<'_>> {
+    pub(crate) fn write(&self, call: &CallContext, keyspace: &str) -> Option<Measurement<'_>> {
         self.begin(call, keyspace, true)
     }
 
-    fn begin(&self, call: &Call, keyspace: &str, is_write: bool) -> Option<Measurement<'_>> {
+    fn begin(&self, call: &CallContext, keyspace: &str, is_write: bool) -> Option<Measurement<'_>> {
         if call.identity.is_system() {
             return None;
         }

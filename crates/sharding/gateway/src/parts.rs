@@ -22,7 +22,7 @@ use crate::limits::Limits;
 use crate::map::MapCache;
 use crate::monitoring::DiskFigures;
 use crate::roles::Roles;
-use crate::types::{ApiError, ClusterAdmin, Observer, Point, Usage};
+use crate::types::{ApiError, ClusterAdmin, HistoryPoint, Observer, Usage};
 use crate::users::Settings;
 use crate::watch_budget::WatchBudget;
 
@@ -38,7 +38,7 @@ pub trait LocalNode: Send + Sync + Debug + 'static {
     /// Returns the newest revision and time that removed replicas of `range` reached on this node.
     /// Clients may have seen it, so later reads must not be older. It is returned only once. Cost:
     /// one atomic load if there is none.
-    fn take_last_point(&self, _range: RangeId) -> Option<Point> {
+    fn take_last_point(&self, _range: RangeId) -> Option<HistoryPoint> {
         None
     }
 
@@ -46,7 +46,7 @@ pub trait LocalNode: Send + Sync + Debug + 'static {
     ///
     /// # Errors
     /// [`ApiError::NotReady`] while it starts, is empty, or drains.
-    fn admit(&self) -> Result<(), ApiError>;
+    fn check_serving(&self) -> Result<(), ApiError>;
 
     /// The cluster version, which enables formats and features, as far as this node knows it. All
     /// nodes support it.
@@ -92,7 +92,7 @@ pub trait LocalNode: Send + Sync + Debug + 'static {
     }
 
     /// Whether the disk of this node has written nothing for a moment although data waits.
-    fn is_disk_silent(&self) -> bool {
+    fn is_disk_stalled(&self) -> bool {
         false
     }
 
@@ -103,7 +103,7 @@ pub trait LocalNode: Send + Sync + Debug + 'static {
 
     /// Whether this node is about to transfer the leadership of `range` to one with more disk
     /// space.
-    fn is_leaving_for_room(&self, _range: RangeId) -> bool {
+    fn is_transferring_for_space(&self, _range: RangeId) -> bool {
         false
     }
 

@@ -28,7 +28,8 @@ pub(crate) use holdfast_wire::peer::v1::{
 use crate::disk::ReadKind;
 use crate::memory::ResponseBudget;
 use crate::types::{
-    ApiError, Header, LeaseState, ListedLease, Password, Point, ReadLevel, RequiredRole, Staleness,
+    ApiError, Header, HistoryPoint, LeaseState, ListedLease, Password, ReadLevel, RequiredRole,
+    Staleness,
 };
 
 /// The result of one item in the terms of the API: an outcome that is not a refusal, or an error.
@@ -52,9 +53,10 @@ impl CommandResult {
     /// Returns the error if every item belongs to another range. If only some do, because the range
     /// split during a batch, others may have been executed and must not be repeated.
     pub fn misrouted_error(&self) -> Option<&ApiError> {
-        let is_elsewhere = |item: &ItemResult| item.as_ref().is_err_and(ApiError::is_elsewhere);
+        let may_retry_elsewhere =
+            |item: &ItemResult| item.as_ref().is_err_and(ApiError::may_retry_elsewhere);
         let error = self.items.first().and_then(|item| item.as_ref().err());
-        error.filter(|_| self.items.iter().all(is_elsewhere))
+        error.filter(|_| self.items.iter().all(may_retry_elsewhere))
     }
 
     /// Whether nothing was executed because users changed after the command was authorized.
@@ -77,19 +79,19 @@ pub(crate) struct ReadSpec {
     pub level: ReadLevel,
     pub max_staleness: Option<Duration>,
     /// The point that the replica must have reached.
-    pub min: Option<Point>,
+    pub min: Option<HistoryPoint>,
     /// The range for which `min` was chosen among the read points of the caller, if it has any.
     pub routed_to: Option<RangeId>,
     /// The only epoch at which a replica may respond; 0 = any. The router sets it.
     pub epoch: RangeEpoch,
     /// The point to read at instead of the newest. With a clock of 0 it is an older revision that a
     /// user named, at which expired keys are not hidden.
-    pub at: Option<Point>,
+    pub at: Option<HistoryPoint>,
     /// Bytes that lookups of many keys may still add to their shared response.
     pub size_budget: ResponseBudget,
     /// Whether this belongs to a request that has passed the keyspace's rate limit. It is charged,
     /// but not rejected: the request would have to restart, and would cost as much each time.
-    pub is_admitted: bool,
+    pub passed_rate_limit: bool,
     /// Whether this is one of the reads of a request to several ranges. It waits only for the
     /// claims that exist when it begins.
     pub is_multi_range: bool,
@@ -119,7 +121,7 @@ pub(crate) enum ReadAt {
     /// The newest state if it has no claims, or else this point, whose claims have been checked.
     Unclaimed(kv::ReadPoint),
     /// The point that the request specifies.
-    Requested(Point),
+    Requested(HistoryPoint),
 }
 
 /// A read operation on a replica.
@@ -192,7 +194,7 @@ pub(crate) fn query_limit(count: usize) -> u32 {
 /// Asks whether `keys` are still as they were at the point `since`.
 #[derive(Clone, Debug)]
 pub(crate) struct UnchangedQuery {
-    pub since: Point,
+    pub since: HistoryPoint,
     pub keys: kv::KeySet,
 }
 
@@ -239,8 +241,8 @@ pub(crate) struct ReadResponse {
 
 impl ReadResponse {
     /// The point that was read.
-    pub fn point(&self) -> Point {
-        Point { revision: self.header.revision, clock_ms: self.header.clock_ms }
+    pub fn point(&self) -> HistoryPoint {
+        HistoryPoint { revision: self.header.revision, clock_ms: self.header.clock_ms }
     }
 }
 

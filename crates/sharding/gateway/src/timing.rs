@@ -70,8 +70,8 @@ impl RequestTimer {
     }
 
     /// Begins to time a request that arrives now.
-    pub(crate) fn arrival(&self, name: RequestName, trace_id: Option<NonZeroU128>) -> Arrived {
-        Arrived { name, slow: self.slow, timeline: Timeline::begin(trace_id) }
+    pub(crate) fn arrival(&self, name: RequestName, trace_id: Option<NonZeroU128>) -> RequestStart {
+        RequestStart { name, slow: self.slow, timeline: Timeline::begin(trace_id) }
     }
 
     /// Times one step of a stream as a request of its own, unless it runs within a timed request.
@@ -143,13 +143,13 @@ impl fmt::Display for Outcome {
 
 /// A request whose time is running, and whose future does not exist yet.
 #[derive(Debug)]
-pub struct Arrived {
+pub struct RequestStart {
     name: RequestName,
     slow: Duration,
     timeline: Timeline,
 }
 
-impl Arrived {
+impl RequestStart {
     /// Returns the request that `future` serves. `outcome` is called only if it is slow.
     pub fn serve<F: Future>(
         self,

@@ -12,7 +12,7 @@ use holdfast_model::limits;
 
 use crate::auth::Identity;
 use crate::limits::{Limits, MIN_POINTS_MAX, at_most};
-use crate::types::{ApiError, Call, ReadOptions, SessionTag};
+use crate::types::{ApiError, CallContext, ReadOptions, SessionTag};
 
 /// The limits of requests.
 pub(crate) struct Validator {
@@ -36,7 +36,7 @@ impl Validator {
     /// not set.
     pub(crate) fn command(
         &self,
-        call: &Call,
+        call: &CallContext,
         session: Option<SessionTag>,
         items: Vec<kv::Item>,
     ) -> Result<kv::Command, ApiError> {
@@ -56,7 +56,7 @@ impl Validator {
     /// gets its sequence number.
     pub(crate) fn single(
         &self,
-        call: &Call,
+        call: &CallContext,
         session: Option<SessionTag>,
         operation: kv::Operation,
     ) -> Result<kv::Command, ApiError> {

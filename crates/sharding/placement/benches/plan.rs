@@ -75,7 +75,7 @@ fn measure(name: &str, change: impl Fn(&mut Fleet)) {
 fn silence(fleet: &mut Fleet, zones: &[&str]) {
     for node in fleet.cluster.view.nodes.values_mut() {
         if zones.contains(&node.zone.as_str()) {
-            node.silent_for = DEAD_AFTER_DEFAULT;
+            node.unreachable_for = DEAD_AFTER_DEFAULT;
         }
     }
 }

@@ -130,7 +130,7 @@ impl Planner<'_> {
         for (id, range) in stable.iter().filter_map(|id| view.ranges.get_key_value(id)) {
             movable.has_halves |= range.has_split;
             for replica in range.voters() {
-                if let Some(node) = range.copy.members.get(replica) {
+                if let Some(node) = range.membership.members.get(replica) {
                     movable.by_node.entry(*node).or_default().push((*id, range, *replica));
                 }
             }

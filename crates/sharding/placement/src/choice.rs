@@ -33,7 +33,7 @@ pub(crate) fn candidates<'a>(
     }
     found.retain(|load| load.has_disk_space(range));
     if found.is_empty() {
-        return Err(Reason::NoRoomAnywhere);
+        return Err(Reason::NoSpaceAnywhere);
     }
     Ok(loads.least_crowded(found, staying))
 }
@@ -52,7 +52,8 @@ fn shortage(loads: &NodeLoads, range: &Range, staying: &[NodeId]) -> Reason {
         return Reason::TooFewNodes { replicas, nodes: recipients().count() };
     }
     // A node that has no member of the range still has to destroy an old replica of it.
-    let has_member = |load: &NodeLoad| range.copy.members.values().any(|node| *node == load.id);
+    let has_member =
+        |load: &NodeLoad| range.membership.members.values().any(|node| *node == load.id);
     if others.all(has_member) { Reason::NoOtherNode } else { Reason::CleaningUp }
 }
 

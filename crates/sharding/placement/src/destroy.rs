@@ -18,7 +18,7 @@ use crate::{Membership, ReplicaRecord};
 
 /// Whether a replica may be destroyed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum DestroyVerdict {
     /// There is no evidence against the replica on this node.
     Keep,
     /// Store the id as the highest removed one, destroy the replica if it is here, then delete the
@@ -36,14 +36,14 @@ pub fn destroy(
     replica: ReplicaId,
     record: &ReplicaRecord,
     committed: Option<&Membership>,
-) -> Verdict {
+) -> DestroyVerdict {
     let Some(removed_at) = record.removed_at.filter(|_| record.node == node) else {
-        return Verdict::Keep;
+        return DestroyVerdict::Keep;
     };
     let is_member = |membership: &Membership| {
         membership.position > removed_at && membership.members.contains_key(&replica)
     };
-    if committed.is_some_and(is_member) { Verdict::Alarm } else { Verdict::Destroy }
+    if committed.is_some_and(is_member) { DestroyVerdict::Alarm } else { DestroyVerdict::Destroy }
 }
 
 /// The reason why a node does not create a replica.

@@ -13,7 +13,7 @@ use holdfast_model::ReplicaId;
 
 /// The content of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Content {
+pub struct DataDigests {
     /// The digests of the parts of its state.
     pub digests: Vec<u64>,
     /// The version of the binary that computed them.
@@ -28,18 +28,18 @@ pub struct Comparison<'a> {
     /// All members.
     pub members: &'a BTreeSet<ReplicaId>,
     /// The contents of those that responded.
-    pub contents: &'a BTreeMap<ReplicaId, Content>,
+    pub contents: &'a BTreeMap<ReplicaId, DataDigests>,
     /// The lineage of each member when all were last seen to agree; empty if that is not known.
     pub agreed: &'a BTreeMap<ReplicaId, u64>,
     /// Whether the range gets or loses replicas.
     pub is_moving: bool,
     /// Whether automatic replacement is paused, because a replica was replaced recently.
-    pub is_spent: bool,
+    pub is_rate_limited: bool,
 }
 
 /// The verdict on a comparison.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Judgement {
+pub enum DivergenceVerdict {
     /// All members have the same content.
     Equal,
     /// The members that responded have the same content, but not all responded.
@@ -53,13 +53,13 @@ pub enum Judgement {
         /// One of the replicas that agree; `None` if no majority does.
         model: Option<ReplicaId>,
         /// The replica to replace now, or the reason why none is replaced.
-        remedy: Result<ReplicaId, Doubt>,
+        remedy: Result<ReplicaId, ReplacementBlocker>,
     },
 }
 
 /// The reason why a replica that differs is not replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Doubt {
+pub enum ReplacementBlocker {
     /// Most replicas do not agree with each other.
     NoMajority,
     /// Not all members responded.
@@ -71,10 +71,10 @@ pub enum Doubt {
     /// The range gets or loses replicas.
     Moving,
     /// Another replica was replaced for this reason within a day.
-    Spent,
+    RateLimited,
 }
 
-impl fmt::Display for Doubt {
+impl fmt::Display for ReplacementBlocker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::NoMajority => "no majority of the replicas agrees",
@@ -82,13 +82,13 @@ impl fmt::Display for Doubt {
             Self::MixedVersions => "the nodes run different versions",
             Self::PossibleCopies => "those that agree may be copies of each other",
             Self::Moving => "the range is moving",
-            Self::Spent => "another one was replaced within a day",
+            Self::RateLimited => "another one was replaced within a day",
         })
     }
 }
 
 /// Judges a comparison.
-pub fn judge(comparison: &Comparison<'_>) -> Judgement {
+pub fn judge(comparison: &Comparison<'_>) -> DivergenceVerdict {
     let contents = comparison.contents;
     let mut groups: BTreeMap<&[u64], BTreeSet<ReplicaId>> = BTreeMap::new();
     for (id, content) in contents {
@@ -96,7 +96,7 @@ pub fn judge(comparison: &Comparison<'_>) -> Judgement {
     }
     if groups.len() < 2 {
         let is_complete = comparison.members.iter().all(|id| contents.contains_key(id));
-        return if is_complete { Judgement::Equal } else { Judgement::Incomplete };
+        return if is_complete { DivergenceVerdict::Equal } else { DivergenceVerdict::Incomplete };
     }
     let versions: BTreeSet<&str> = contents.values().map(|c| c.version.as_str()).collect();
     let agreeing = groups.into_values().max_by_key(BTreeSet::len).unwrap_or_default();
@@ -108,17 +108,17 @@ pub fn judge(comparison: &Comparison<'_>) -> Judgement {
         of_version.any(|content| Some(&content.digests) != first.map(|first| &first.digests))
     });
     if !is_proven {
-        return Judgement::Incomparable;
+        return DivergenceVerdict::Incomparable;
     }
     let all: BTreeSet<ReplicaId> = contents.keys().copied().collect();
     let replicas = if is_majority { &all - &agreeing } else { all };
     let blocker = blocker(comparison, &agreeing, is_majority, versions.len() == 1);
     let remedy = match (blocker, replicas.first()) {
         (None, Some(replica)) => Ok(*replica),
-        (blocker, _) => Err(blocker.unwrap_or(Doubt::NoMajority)),
+        (blocker, _) => Err(blocker.unwrap_or(ReplacementBlocker::NoMajority)),
     };
     let model = agreeing.first().copied().filter(|_| is_majority);
-    Judgement::Different { replicas, model, remedy }
+    DivergenceVerdict::Different { replicas, model, remedy }
 }
 
 /// Returns the reason to replace no replica, if there is one.
@@ -127,24 +127,24 @@ fn blocker(
     agreeing: &BTreeSet<ReplicaId>,
     is_majority: bool,
     is_same_version: bool,
-) -> Option<Doubt> {
-    let Comparison { members, contents, agreed, is_moving, is_spent } = *comparison;
+) -> Option<ReplacementBlocker> {
+    let Comparison { members, contents, agreed, is_moving, is_rate_limited } = *comparison;
     let has_kept_its_data = |id: &ReplicaId| {
         let lineage = contents.get(id).map(|content| content.lineage);
         lineage.is_some() && lineage == agreed.get(id).copied()
     };
     if members.iter().any(|id| !contents.contains_key(id)) {
-        Some(Doubt::Unreachable)
+        Some(ReplacementBlocker::Unreachable)
     } else if !is_same_version {
-        Some(Doubt::MixedVersions)
+        Some(ReplacementBlocker::MixedVersions)
     } else if !is_majority {
-        Some(Doubt::NoMajority)
+        Some(ReplacementBlocker::NoMajority)
     } else if is_moving {
-        Some(Doubt::Moving)
+        Some(ReplacementBlocker::Moving)
     } else if !agreeing.iter().all(has_kept_its_data) {
-        Some(Doubt::PossibleCopies)
+        Some(ReplacementBlocker::PossibleCopies)
     } else {
-        is_spent.then_some(Doubt::Spent)
+        is_rate_limited.then_some(ReplacementBlocker::RateLimited)
     }
 }
 
@@ -153,9 +153,10 @@ mod tests {
     use super::*;
 
     /// Returns contents with these digests, of replicas 1 and so on.
-    fn contents(digests: &[u64]) -> BTreeMap<ReplicaId, Content> {
+    fn contents(digests: &[u64]) -> BTreeMap<ReplicaId, DataDigests> {
         let content = |(id, digest): (u64, &u64)| {
-            let content = Content { digests: vec![*digest, 7], version: "1".into(), lineage: id };
+            let content =
+                DataDigests { digests: vec![*digest, 7], version: "1".into(), lineage: id };
             (ReplicaId(id), content)
         };
         (1..).zip(digests).map(content).collect()
@@ -167,21 +168,29 @@ mod tests {
 
     /// Judges contents of three members that all agreed before, after `change`.
     fn judged(
-        mut contents: BTreeMap<ReplicaId, Content>,
-        change: impl FnOnce(&mut BTreeMap<ReplicaId, Content>, &mut BTreeMap<ReplicaId, u64>),
+        mut contents: BTreeMap<ReplicaId, DataDigests>,
+        change: impl FnOnce(&mut BTreeMap<ReplicaId, DataDigests>, &mut BTreeMap<ReplicaId, u64>),
         is_moving: bool,
-        is_spent: bool,
-    ) -> Judgement {
+        is_rate_limited: bool,
+    ) -> DivergenceVerdict {
         let members = contents.keys().copied().collect();
         let mut agreed = contents.iter().map(|(id, content)| (*id, content.lineage)).collect();
         change(&mut contents, &mut agreed);
         let (contents, agreed) = (&contents, &agreed);
-        judge(&Comparison { members: &members, contents, agreed, is_moving, is_spent })
+        judge(&Comparison { members: &members, contents, agreed, is_moving, is_rate_limited })
     }
 
-    fn different(replicas: &[u64], model: u64, remedy: Result<u64, Doubt>) -> Judgement {
+    fn different(
+        replicas: &[u64],
+        model: u64,
+        remedy: Result<u64, ReplacementBlocker>,
+    ) -> DivergenceVerdict {
         let model = (model > 0).then_some(ReplicaId(model));
-        Judgement::Different { replicas: ids(replicas), model, remedy: remedy.map(ReplicaId) }
+        DivergenceVerdict::Different {
+            replicas: ids(replicas),
+            model,
+            remedy: remedy.map(ReplicaId),
+        }
     }
 
     #[test]
@@ -189,16 +198,19 @@ mod tests {
         let one = || contents(&[5, 6, 5]);
         assert_eq!(judged(one(), |_, _| {}, false, false), different(&[2], 1, Ok(2)));
         let refused = |blocker| different(&[2], 1, Err(blocker));
-        assert_eq!(judged(one(), |_, _| {}, true, false), refused(Doubt::Moving));
-        assert_eq!(judged(one(), |_, _| {}, false, true), refused(Doubt::Spent));
+        assert_eq!(judged(one(), |_, _| {}, true, false), refused(ReplacementBlocker::Moving));
+        assert_eq!(judged(one(), |_, _| {}, false, true), refused(ReplacementBlocker::RateLimited));
         let unknown = judged(one(), |_, agreed| agreed.clear(), false, false);
-        assert_eq!(unknown, refused(Doubt::PossibleCopies));
-        let copied = |contents: &mut BTreeMap<ReplicaId, Content>, _: &mut BTreeMap<_, _>| {
+        assert_eq!(unknown, refused(ReplacementBlocker::PossibleCopies));
+        let copied = |contents: &mut BTreeMap<ReplicaId, DataDigests>, _: &mut BTreeMap<_, _>| {
             contents.get_mut(&ReplicaId(3)).unwrap().lineage = 9;
         };
-        assert_eq!(judged(one(), copied, false, false), refused(Doubt::PossibleCopies));
+        assert_eq!(
+            judged(one(), copied, false, false),
+            refused(ReplacementBlocker::PossibleCopies)
+        );
         // The lineage of the replica that differs does not matter.
-        let replaced = |contents: &mut BTreeMap<ReplicaId, Content>, _: &mut BTreeMap<_, _>| {
+        let replaced = |contents: &mut BTreeMap<ReplicaId, DataDigests>, _: &mut BTreeMap<_, _>| {
             contents.get_mut(&ReplicaId(2)).unwrap().lineage = 9;
         };
         assert_eq!(judged(one(), replaced, false, false), different(&[2], 1, Ok(2)));
@@ -209,7 +221,11 @@ mod tests {
         for digests in [&[5, 6][..], &[5, 6, 7], &[5, 5, 6, 6]] {
             let all: Vec<u64> = (1..).take(digests.len()).collect();
             let judgement = judged(contents(digests), |_, _| {}, false, false);
-            assert_eq!(judgement, different(&all, 0, Err(Doubt::NoMajority)), "{digests:?}");
+            assert_eq!(
+                judgement,
+                different(&all, 0, Err(ReplacementBlocker::NoMajority)),
+                "{digests:?}"
+            );
         }
         let two_of_five = judged(contents(&[5, 6, 5, 7, 5]), |_, _| {}, false, false);
         assert_eq!(two_of_five, different(&[2, 4], 1, Ok(2)), "one after the other");
@@ -217,18 +233,24 @@ mod tests {
 
     #[test]
     fn who_is_silent_or_of_another_version_proves_nothing() {
-        let silent = |contents: &mut BTreeMap<ReplicaId, Content>, _: &mut BTreeMap<_, _>| {
+        let silent = |contents: &mut BTreeMap<ReplicaId, DataDigests>, _: &mut BTreeMap<_, _>| {
             contents.remove(&ReplicaId(3));
         };
-        assert_eq!(judged(contents(&[5, 5, 5]), silent, false, false), Judgement::Incomplete);
+        assert_eq!(
+            judged(contents(&[5, 5, 5]), silent, false, false),
+            DivergenceVerdict::Incomplete
+        );
         let alone = judged(contents(&[5, 6, 5]), silent, false, false);
-        assert_eq!(alone, different(&[1, 2], 0, Err(Doubt::Unreachable)));
-        let newer = |contents: &mut BTreeMap<ReplicaId, Content>, _: &mut BTreeMap<_, _>| {
+        assert_eq!(alone, different(&[1, 2], 0, Err(ReplacementBlocker::Unreachable)));
+        let newer = |contents: &mut BTreeMap<ReplicaId, DataDigests>, _: &mut BTreeMap<_, _>| {
             contents.get_mut(&ReplicaId(2)).unwrap().version = "2".into();
         };
-        assert_eq!(judged(contents(&[5, 5, 5]), newer, false, false), Judgement::Equal);
-        assert_eq!(judged(contents(&[5, 6, 5]), newer, false, false), Judgement::Incomparable);
+        assert_eq!(judged(contents(&[5, 5, 5]), newer, false, false), DivergenceVerdict::Equal);
+        assert_eq!(
+            judged(contents(&[5, 6, 5]), newer, false, false),
+            DivergenceVerdict::Incomparable
+        );
         let proven = judged(contents(&[5, 5, 6]), newer, false, false);
-        assert_eq!(proven, different(&[3], 1, Err(Doubt::MixedVersions)));
+        assert_eq!(proven, different(&[3], 1, Err(ReplacementBlocker::MixedVersions)));
     }
 }

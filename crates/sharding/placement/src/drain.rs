@@ -72,7 +72,7 @@ pub fn can_drain(view: &ClusterView, node: NodeId) -> Result<(), CannotLeave> {
     }
     for (id, range) in &after.ranges {
         let Some(replica) =
-            range.voters().iter().find(|r| range.copy.members.get(r) == Some(&node))
+            range.voters().iter().find(|r| range.membership.members.get(r) == Some(&node))
         else {
             continue;
         };
@@ -130,7 +130,7 @@ pub fn can_remove(view: &ClusterView, node: NodeId) -> bool {
     // `defect!` is a seeded bug that only tests enable: the records are ignored.
     let holds_something = view.ranges.values().any(|range| {
         let mut records = range.records.replicas.values();
-        range.copy.members.values().any(|host| *host == node)
+        range.membership.members.values().any(|host| *host == node)
             || records.any(|record| record.is_active() && record.node == node)
                 && !defect!(REMOVED_BY_COPIES)
     });

@@ -27,7 +27,10 @@ use crate::{ClusterView, Node, Range};
 /// is on two disks. It is unavailable while either node is down.
 ///
 /// A range without any node is left out.
-pub fn homes(view: &ClusterView, ranges: &[(RangeId, usize)]) -> BTreeMap<RangeId, Vec<NodeId>> {
+pub fn initial_nodes(
+    view: &ClusterView,
+    ranges: &[(RangeId, usize)],
+) -> BTreeMap<RangeId, Vec<NodeId>> {
     // Three sets of candidates: `preferred` nodes, `all` that stay, and the `reachable` ones.
     let mut preferred = NodeLoads::new(view);
     // A node's *predecessor* is a member whose address it has taken, and that is not removed yet.
@@ -46,7 +49,7 @@ pub fn homes(view: &ClusterView, ranges: &[(RangeId, usize)]) -> BTreeMap<RangeI
     let recipients = all.nodes.iter().filter(|load| load.takes_replicas).count();
     let replicas = ranges.iter().map(|(_, wanted)| recipients.min(*wanted)).sum();
     let mut spread = KeyspaceSpread::new(view.nodes.len(), replicas, 0.0);
-    let mut homes = BTreeMap::new();
+    let mut initial_nodes = BTreeMap::new();
     for (id, wanted) in ranges {
         let mut nodes = Vec::new();
         fill(&mut nodes, &preferred, &spread, *id, *wanted);
@@ -65,10 +68,10 @@ pub fn homes(view: &ClusterView, ranges: &[(RangeId, usize)]) -> BTreeMap<RangeI
             .filter_map(|node| preferred.get(*node))
             .for_each(|load| spread.account(load, 1.0));
         if !nodes.is_empty() {
-            homes.insert(*id, nodes);
+            initial_nodes.insert(*id, nodes);
         }
     }
-    homes
+    initial_nodes
 }
 
 /// Adds nodes for a new range until there are `wanted` or no more, the reachable ones first.

@@ -43,7 +43,7 @@ pub(crate) fn replaced(
         }
     }
     let downtime = |nodes: &BTreeSet<NodeId>| -> Duration {
-        let of_node = |id| view.nodes.get(id).map_or(Duration::ZERO, |node| node.silent_for);
+        let of_node = |id| view.nodes.get(id).map_or(Duration::ZERO, |node| node.unreachable_for);
         nodes.iter().map(of_node).max().unwrap_or_default()
     };
     let mut groups: Vec<BTreeSet<NodeId>> = groups.into_values().collect();
@@ -81,11 +81,11 @@ pub(crate) fn most_reachable(view: &ClusterView) -> bool {
     let works = |node: &Node| matches!(node.state, NodeState::Active | NodeState::Draining);
     let has_replicas = |id: &NodeId| {
         let mut ranges = view.ranges.values();
-        ranges.any(|range| range.copy.members.values().any(|host| host == id))
+        ranges.any(|range| range.membership.members.values().any(|host| host == id))
     };
     let (mut reachable, mut unreachable) = (0, 0);
     for (id, node) in view.nodes.iter().filter(|(_, node)| works(node)) {
-        if node.silent_for.is_zero() {
+        if node.unreachable_for.is_zero() {
             reachable += 1;
         } else if has_replicas(id) {
             unreachable += 1;
@@ -117,7 +117,7 @@ pub(crate) fn reason_to_wait(
     most_reachable: bool,
 ) -> Option<Reason> {
     let node = view.nodes.get(&id)?;
-    if node.silent_for.is_zero() || node.silent_for < view.dead_after {
+    if node.unreachable_for.is_zero() || node.unreachable_for < view.dead_after {
         return None;
     }
     Some(if node.is_heard_by_others {

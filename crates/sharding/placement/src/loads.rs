@@ -17,7 +17,7 @@ use std::array::from_fn;
 use std::collections::BTreeMap;
 
 use holdfast_model::{KeyspaceId, NodeId, ReplicaId};
-use holdfast_ring::{REPLICA, Zone, zone_shares};
+use holdfast_ring::{MILLI_PER_REPLICA, Zone, zone_shares};
 
 use crate::spread::KeyspaceSpread;
 use crate::{ClusterView, Range};
@@ -119,7 +119,7 @@ impl NodeLoads {
         view.ranges.values().for_each(|range| loads.count(view, range));
         let empty = Range::default();
         // `unbootstrapped` lists the nodes of each new range that has had no leader yet.
-        for node in view.unfounded.iter().flatten() {
+        for node in view.unbootstrapped.iter().flatten() {
             loads.total = sum(loads.total, amounts(&empty));
             loads.account(*node, &empty, 1.0);
         }
@@ -140,17 +140,17 @@ impl NodeLoads {
         let stays = |id: &ReplicaId| {
             planned_move.is_none_or(|planned_move| !planned_move.remove.contains(id))
         };
-        for (_, node) in range.copy.members.iter().filter(|(id, _)| stays(id)) {
+        for (_, node) in range.membership.members.iter().filter(|(id, _)| stays(id)) {
             self.total = sum(self.total, amounts(range));
             self.account(*node, range, 1.0);
         }
         for (id, node) in planned_move.iter().flat_map(|planned_move| &planned_move.add) {
-            if !range.copy.members.contains_key(id) {
+            if !range.membership.members.contains_key(id) {
                 self.total = sum(self.total, amounts(range));
                 self.account(*node, range, 1.0);
             }
             let is_sent = is_led && !view.is_dead(*node);
-            if is_sent && !range.copy.is_voter(*id) && !range.caught_up.contains(id) {
+            if is_sent && !range.membership.is_voter(*id) && !range.caught_up.contains(id) {
                 self.reserve_snapshot_slot(*node, range.leader);
             }
         }
@@ -270,9 +270,9 @@ fn zone_fractions(view: &ClusterView) -> BTreeMap<&str, f64> {
     let nodes: u64 = zones.values().map(|zone| zone.nodes).sum();
     let weights: u64 = zones.values().map(|zone| zone.weight).sum();
     let wanted = view.ranges.iter().map(|(id, range)| view.voters_wanted(*id, range));
-    let wanted = wanted.chain(view.unfounded.iter().map(Vec::len));
+    let wanted = wanted.chain(view.unbootstrapped.iter().map(Vec::len));
     let wanted: Vec<u64> = wanted.map(|voters| nodes.min(voters as u64)).collect();
-    let total = (wanted.iter().sum::<u64>() * REPLICA) as f64;
+    let total = (wanted.iter().sum::<u64>() * MILLI_PER_REPLICA) as f64;
     let by_weight = |zone: &Zone| total * zone.weight as f64 / weights as f64;
     let all: Vec<Zone> = zones.values().copied().collect();
     let shares = zone_shares(&all, &wanted).into_iter().zip(&all);

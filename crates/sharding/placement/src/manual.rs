@@ -97,7 +97,7 @@ pub fn manual_move(
     if !range.is_clean() {
         return Err(CannotMove::Range(id, Reason::CleaningUp));
     }
-    let is_there = |replica: &&ReplicaId| range.copy.members.get(replica) == Some(&from);
+    let is_there = |replica: &&ReplicaId| range.membership.members.get(replica) == Some(&from);
     let replica = range.voters().iter().find(is_there).copied();
     let replica = replica.ok_or(CannotMove::NoReplica(id, from))?;
     let planner = Planner::new(view);
@@ -110,7 +110,7 @@ pub fn manual_move(
         add: [(view.next_replica, to)].into(),
         remove: [replica].into(),
         // The log position of the membership on which this plan is based.
-        planned_on: range.copy.position,
+        planned_on: range.membership.position,
         cause: Cause::Balance,
         since: view.now,
     };
@@ -147,7 +147,7 @@ fn check(
         return Err(CannotMove::Occupied(id, to));
     }
     if !recipient.has_disk_space(range) {
-        return Err(CannotMove::Range(id, Reason::NoRoom(to)));
+        return Err(CannotMove::Range(id, Reason::NoSpace(to)));
     }
     if !planner.loads.keeps_spread(range, replica, to) {
         return Err(CannotMove::FewerZones(id, to));

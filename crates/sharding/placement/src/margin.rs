@@ -61,7 +61,7 @@ impl Planner<'_> {
 
     /// Whether the margin of `range` counts its voter `replica`.
     pub fn counts_toward_margin(&self, range: &Range, replica: ReplicaId) -> bool {
-        let load = range.copy.members.get(&replica).and_then(|node| self.loads.get(*node));
+        let load = range.membership.members.get(&replica).and_then(|node| self.loads.get(*node));
         load.is_some_and(|load| load.is_replicating && load.has_no_predecessor())
             // Retired replicas are damaged ones.
             && !range.retired.contains(&replica)
@@ -76,7 +76,7 @@ impl Planner<'_> {
         let obstacle = |load: &NodeLoad| match load.predecessor {
             Some(predecessor) => Reason::ReplacesNode { node: load.id, predecessor },
             None if !load.takes_replicas => Reason::ZoneIsDown(load.id),
-            None if !load.has_disk_space(range) => Reason::NoRoom(load.id),
+            None if !load.has_disk_space(range) => Reason::NoSpace(load.id),
             None if range.occupies(load.id) => Reason::CleaningUp,
             None => Reason::LowersMargin,
         };
@@ -91,7 +91,7 @@ impl Planner<'_> {
         let zone = |node: &NodeId| self.loads.zone(*node);
         let staying = range.voters().iter().filter(|id| !remove.contains(id));
         let staying = staying.map(|id| {
-            (range.copy.members.get(id).and_then(zone), self.counts_toward_margin(range, *id))
+            (range.membership.members.get(id).and_then(zone), self.counts_toward_margin(range, *id))
         });
         let has_no_predecessor =
             |node: &NodeId| self.loads.get(*node).is_some_and(NodeLoad::has_no_predecessor);
@@ -136,7 +136,7 @@ impl NodeLoads {
     /// Whether `range` is no more crowded if `node` replaces `replica`.
     pub fn keeps_spread(&self, range: &Range, replica: ReplicaId, node: NodeId) -> bool {
         let staying = range.nodes_without(&[replica]);
-        let from = range.copy.members.get(&replica);
+        let from = range.membership.members.get(&replica);
         from.is_none_or(|from| self.neighbours(node, &staying) <= self.neighbours(*from, &staying))
     }
 

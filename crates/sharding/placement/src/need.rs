@@ -109,7 +109,7 @@ impl Planner<'_> {
     }
 
     fn problem(&self, range: &Range, replica: ReplicaId) -> Option<Cause> {
-        let host = range.copy.members.get(&replica)?;
+        let host = range.membership.members.get(&replica)?;
         if range.retired.contains(&replica) {
             return Some(Cause::Damaged);
         }
@@ -148,7 +148,7 @@ impl Planner<'_> {
             let key = |id: &ReplicaId| {
                 let with: Vec<_> = chosen.iter().copied().chain([*id]).collect();
                 let problem = self.problem(range, *id);
-                let downtime = self.view.node_of(range, *id).map(|node| node.silent_for);
+                let downtime = self.view.node_of(range, *id).map(|node| node.unreachable_for);
                 let counts = self.counts_toward_margin(range, *id);
                 let rank = (problem.is_none(), problem, Reverse(downtime), counts, crowding(&with));
                 // A lost replica goes first, because those that stay have to form a majority.
@@ -167,7 +167,7 @@ impl Planner<'_> {
 
     /// Returns the change of the cluster's imbalance if the replica is removed.
     fn imbalance_change(&self, range: &Range, replica: ReplicaId) -> f64 {
-        let load = range.copy.members.get(&replica).and_then(|node| self.loads.get(*node));
+        let load = range.membership.members.get(&replica).and_then(|node| self.loads.get(*node));
         load.map_or(0.0, |load| self.loads.change(load, range, -1.0))
     }
 

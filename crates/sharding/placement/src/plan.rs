@@ -78,7 +78,7 @@ pub fn plan_moves(view: &ClusterView) -> Plan {
         } else if range.is_splitting || !range.foreign.is_empty() {
             // It is splitting, or some members (`foreign`) still share files with the other half of
             // a split. Do not balance it: a snapshot would include that half as well.
-        } else if range.is_clean() && !range.is_doubtful {
+        } else if range.is_clean() && !range.has_unresolved_divergence {
             // No learner or other non-voting replica is left from an earlier move, and there is no
             // unresolved difference between replicas.
             stable.push(*id);
@@ -155,7 +155,7 @@ impl<'a> Planner<'a> {
             Review::Extend(node) => {
                 let mut planned_move = planned_move.clone();
                 planned_move.add.insert(self.allocate_id(), node);
-                planned_move.planned_on = range.copy.position;
+                planned_move.planned_on = range.membership.position;
                 planned_move.since = self.view.now;
                 self.loads.add(node, range);
                 self.decide(id, range, planned_move);
@@ -165,7 +165,7 @@ impl<'a> Planner<'a> {
 
     /// Returns why a range with an unreachable voter is not repaired now.
     fn waits_for_a_node(&self, range: &Range) -> Option<Reason> {
-        let mut hosts = range.copy.members.values();
+        let mut hosts = range.membership.members.values();
         hosts.find_map(|node| liveness::reason_to_wait(self.view, *node, self.most_reachable))
     }
 
@@ -194,10 +194,12 @@ impl<'a> Planner<'a> {
         let add = match self.newcomers(id, range, need) {
             Err(_) if need.cause == Cause::Damaged && self.has_no_other_node(range) => Vec::new(),
             Err(
-                reason
-                @ (Reason::TooFewNodes { .. } | Reason::NoOtherNode | Reason::NoRoomAnywhere),
+                reason @ (Reason::TooFewNodes { .. }
+                | Reason::NoOtherNode
+                | Reason::NoSpaceAnywhere),
             ) => {
-                let mut hosts = need.remove.iter().filter_map(|id| range.copy.members.get(id));
+                let mut hosts =
+                    need.remove.iter().filter_map(|id| range.membership.members.get(id));
                 let stuck = hosts.find(|host| self.is_stuck(**host));
                 return Err(stuck.map_or(reason, |host| Reason::Stalled(*host)));
             }
@@ -214,7 +216,8 @@ impl<'a> Planner<'a> {
             let node = self.view.node_of(range, *id);
             self.most_reachable && node.is_some_and(|node| liveness::is_lost(self.view, node))
         };
-        range.is_doubtful && (range.wrong.is_empty() || !range.wrong.iter().all(is_lost))
+        range.has_unresolved_divergence
+            && (range.wrong.is_empty() || !range.wrong.iter().all(is_lost))
     }
 
     /// Whether the only node for a new replica is that of the damaged one, which has to destroy its
@@ -303,14 +306,14 @@ impl<'a> Planner<'a> {
         remove: &[ReplicaId],
         add: &[NodeId],
     ) {
-        for node in remove.iter().filter_map(|replica| range.copy.members.get(replica)) {
+        for node in remove.iter().filter_map(|replica| range.membership.members.get(replica)) {
             self.loads.remove(*node, range);
         }
         add.iter().for_each(|node| self.loads.add(*node, range));
         let planned_move = PlannedMove {
             add: add.iter().map(|node| (self.allocate_id(), *node)).collect(),
             remove: remove.iter().copied().collect(),
-            planned_on: range.copy.position,
+            planned_on: range.membership.position,
             cause,
             since: self.view.now,
         };
@@ -332,7 +335,8 @@ impl<'a> Planner<'a> {
 pub(crate) fn decision(id: RangeId, range: &Range, planned_move: PlannedMove) -> Decision {
     let record =
         |node: NodeId, planned_on| ReplicaRecord { range: id, node, planned_on, removed_at: None };
-    let founders = planned_move.remove.iter().filter_map(|id| range.copy.members.get_key_value(id));
+    let founders =
+        planned_move.remove.iter().filter_map(|id| range.membership.members.get_key_value(id));
     let founders = founders.map(|(id, node)| (*id, record(*node, None)));
     let newcomers = planned_move.add.iter();
     let newcomers = newcomers.map(|(id, node)| (*id, record(*node, Some(planned_move.planned_on))));

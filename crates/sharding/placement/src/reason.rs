@@ -47,7 +47,7 @@ pub enum Reason {
     /// The node could accept a replica, but is unreachable.
     TargetIsUnreachable(NodeId),
     /// The node lacks disk space for the range.
-    NoRoom(NodeId),
+    NoSpace(NodeId),
     /// The leader cannot reach the replica.
     Disconnected(ReplicaId),
     /// The replica has not applied what was committed a second ago.
@@ -80,7 +80,7 @@ pub enum Reason {
     /// Only the node of the replica to replace could take a new one.
     NoOtherNode,
     /// Every node that could accept a replica lacks disk space.
-    NoRoomAnywhere,
+    NoSpaceAnywhere,
     /// The logs of the node have stopped advancing, and no other node can accept its replica, or
     /// the range has no majority without it.
     Stalled(NodeId),
@@ -138,7 +138,7 @@ impl Reason {
                 | Self::TooFewNodes { .. }
                 | Self::NodeIsDown(_)
                 | Self::NoOtherNode
-                | Self::NoRoomAnywhere
+                | Self::NoSpaceAnywhere
         )
     }
 }
@@ -146,7 +146,7 @@ impl Reason {
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let sentence: &str = match self {
-            Self::NoRoom(NodeId(node)) => &format!("node {node} lacks disk space for the range"),
+            Self::NoSpace(NodeId(node)) => &format!("node {node} lacks disk space for the range"),
             Self::Stalled(NodeId(node)) => {
                 &format!("node {node} has stopped replicating, and {STALLED_REMEDY}")
             }
@@ -199,7 +199,7 @@ impl fmt::Display for Reason {
             Self::NoMajority => NO_MAJORITY,
             Self::LowersMargin => LOWERS_MARGIN,
             Self::NoOtherNode => "no other node can take the replica; add a node",
-            Self::NoRoomAnywhere => {
+            Self::NoSpaceAnywhere => {
                 "no node has enough disk space for the range; add a node or a larger disk"
             }
             Self::Queued => "queued behind the moves of other ranges",

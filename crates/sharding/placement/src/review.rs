@@ -48,7 +48,7 @@ pub(crate) enum Review {
 
 impl Planner<'_> {
     pub fn review(&self, id: RangeId, range: &Range, planned_move: &PlannedMove) -> Review {
-        let is_arriving = |id: &ReplicaId| !range.copy.is_voter(*id);
+        let is_arriving = |id: &ReplicaId| !range.membership.is_voter(*id);
         let mut arriving = planned_move.add.iter().filter(|(newcomer, _)| is_arriving(newcomer));
         if let Some(reason) = arriving.find_map(|(newcomer, host)| {
             self.newcomer_obstacle(id, range, planned_move, *newcomer, *host)
@@ -123,11 +123,11 @@ impl Planner<'_> {
         // The clock of the planner that planned the move may have been far ahead.
         let is_new = self.view.now.abs_diff(planned_move.since) < BEGUN_AFTER;
         // The data that has already arrived uses disk space itself.
-        let may_arrive = range.copy.is_learner(newcomer) || is_new;
+        let may_arrive = range.membership.is_learner(newcomer) || is_new;
         let needed = if may_arrive { 0 } else { disk_space_needed(range.snapshot_bytes()) };
         // `room_bytes` is the disk space that the node can still use.
         let is_full = node.room_bytes <= needed && !range.caught_up.contains(&newcomer);
-        is_full.then_some(Reason::NoRoom(host))
+        is_full.then_some(Reason::NoSpace(host))
     }
 
     /// Returns the planned move without unfit newcomers, if the range has a single voter and one of
@@ -141,7 +141,7 @@ impl Planner<'_> {
         let is_fit = |(newcomer, host): &(&ReplicaId, &NodeId)| {
             let is_unfit =
                 self.newcomer_obstacle(id, range, planned_move, **newcomer, **host).is_some();
-            range.copy.is_learner(**newcomer) && !is_unfit
+            range.membership.is_learner(**newcomer) && !is_unfit
         };
         let fit = planned_move.add.iter().filter(is_fit);
         let add: BTreeMap<_, _> = fit.map(|(newcomer, host)| (*newcomer, *host)).collect();
@@ -161,12 +161,12 @@ impl Planner<'_> {
         newcomer: ReplicaId,
     ) -> bool {
         let is_alone = range.voters().len() == 1 && planned_move.remove.is_empty();
-        if !is_alone || !range.copy.is_learner(newcomer) {
+        if !is_alone || !range.membership.is_learner(newcomer) {
             return false;
         }
         let is_better = |(other, host): (&ReplicaId, &NodeId)| {
             if self.view.is_dead(*host) {
-                *other < newcomer && range.copy.is_learner(*other)
+                *other < newcomer && range.membership.is_learner(*other)
             } else {
                 range.caught_up.contains(other)
             }
@@ -180,12 +180,13 @@ impl Planner<'_> {
     /// finished in any case, and so are moves for zones and balance.
     fn is_still_justified(&self, id: RangeId, range: &Range, planned_move: &PlannedMove) -> bool {
         let wanted = self.view.voters_wanted(id, range);
-        let of_removed = || planned_move.remove.iter().filter_map(|id| range.copy.members.get(id));
+        let of_removed =
+            || planned_move.remove.iter().filter_map(|id| range.membership.members.get(id));
         match planned_move.cause {
             Cause::Lost => {
                 let nodes = &self.view.nodes;
                 let is_lost = |node: &crate::Node| liveness::is_lost(self.view, node);
-                planned_move.add.keys().any(|id| range.copy.is_learner(*id))
+                planned_move.add.keys().any(|id| range.membership.is_learner(*id))
                     || of_removed()
                         .any(|id| nodes.get(id).is_none_or(is_lost) || self.is_stuck(*id))
                     || of_removed().next().is_none()
@@ -234,7 +235,7 @@ impl Planner<'_> {
 
     /// Returns the node that lets a voter and its learner become three voters, or why none does.
     fn third_node(&self, id: RangeId, range: &Range) -> Result<NodeId, Reason> {
-        let hosts: Vec<NodeId> = range.copy.members.values().copied().collect();
+        let hosts: Vec<NodeId> = range.membership.members.values().copied().collect();
         let is_wanted = self.view.voters_wanted(id, range) > 1;
         match choose(&self.loads, id, range, &hosts, any_node) {
             _ if !is_wanted => Err(Reason::ThirdNodeIsMissing),
@@ -252,5 +253,5 @@ fn awaits_third_node(range: &Range, planned_move: &PlannedMove) -> bool {
     range.voters().len() == 1
         && planned_move.remove.is_empty()
         && planned_move.add.len() == 1
-        && range.copy.learners().eq(planned_move.add.keys().copied())
+        && range.membership.learners().eq(planned_move.add.keys().copied())
 }

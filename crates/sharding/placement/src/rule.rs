@@ -33,7 +33,7 @@ pub(crate) enum Rule {
     RemovedIds,
     /// A leader that the move removes transfers its leadership instead of finishing the joint
     /// membership.
-    HandOver,
+    TransferLeadership,
     /// The voters that stay and respond are a majority of the new set.
     ReachableMajority,
 }
@@ -45,7 +45,7 @@ pub(crate) fn is_enforced(rule: Rule) -> bool {
         Rule::Fence => !defect!(EVIDENCE_WITHOUT_FENCE),
         Rule::Order => !defect!(POSITIONS_NOT_ORDERED),
         Rule::RemovedIds => !defect!(REMOVED_ID_FORGOTTEN),
-        Rule::HandOver => !defect!(OUTGOING_LEADER_FINISHES),
+        Rule::TransferLeadership => !defect!(OUTGOING_LEADER_FINISHES),
         Rule::Position | Rule::ReachableMajority => true,
     }
 }

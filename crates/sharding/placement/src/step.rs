@@ -58,12 +58,12 @@ pub struct Peer {
     /// Whether its node may receive one more snapshot.
     pub has_slot: bool,
     /// Whether its node has disk space for the range.
-    pub has_room: bool,
+    pub has_disk_space: bool,
 }
 
 /// The view of a replica that leads its range, or believes so.
 #[derive(Clone, Copy, Debug)]
-pub struct Leading<'a> {
+pub struct MoveInputs<'a> {
     /// This replica.
     pub replica: ReplicaId,
     /// The last membership in its log.
@@ -89,7 +89,7 @@ pub struct Leading<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MoveStep {
     /// Nothing is to be done.
-    Rest,
+    Idle,
     /// Something is to be done, but not now.
     Wait(Reason),
     /// Read the range's records linearizably, then call [`step`] again with them.
@@ -101,7 +101,7 @@ pub enum MoveStep {
     /// Propose these voters instead of the current ones, through a joint membership.
     ChangeVoters(BTreeSet<ReplicaId>),
     /// Transfer leadership to this replica.
-    HandOver(ReplicaId),
+    TransferLeadership(ReplicaId),
     /// Propose the membership without this learner.
     RemoveLearner(ReplicaId),
     /// Create these replicas, empty, on their nodes.
@@ -109,14 +109,14 @@ pub enum MoveStep {
     /// Propose these replicas as learners, all in one entry.
     AddLearners(BTreeMap<ReplicaId, NodeId>),
     /// Set `removed_at` of the replica's record to the position of the membership.
-    Condemn(ReplicaId),
+    MarkRemoved(ReplicaId),
     /// Publish the range's membership and delete the planned move, in one transaction.
     EndMove,
 }
 
 /// Returns what the leader of a range does next. Call it again after each step, and whenever one of
 /// its inputs may have changed.
-pub fn step(leading: &Leading<'_>) -> MoveStep {
+pub fn step(leading: &MoveInputs<'_>) -> MoveStep {
     let step = choose(leading);
     assert!(is_safe(leading, &step), "{step:?} breaks an invariant of moves: {leading:?}");
     step
@@ -125,14 +125,14 @@ pub fn step(leading: &Leading<'_>) -> MoveStep {
 /// Whether a step keeps the invariants of this crate. `is_enforced` is false, and `defect!` true,
 /// only if a test disables a rule or enables a seeded bug. That rule is then not checked, so that
 /// the model checker and the simulation have to notice its consequences.
-fn is_safe(leading: &Leading<'_>, step: &MoveStep) -> bool {
+fn is_safe(leading: &MoveInputs<'_>, step: &MoveStep) -> bool {
     let membership = leading.membership;
     match step {
         MoveStep::AddLearners(_) => {
             let planned_on = leading.copy.planned_move.as_ref().map(|planned| planned.planned_on);
             planned_on == Some(membership.position) || !is_enforced(Rule::Position)
         }
-        MoveStep::Condemn(replica) => {
+        MoveStep::MarkRemoved(replica) => {
             let record = leading.present.and_then(|present| present.replicas.get(replica));
             let is_outdated = record.is_some_and(|r| r.planned_on < Some(membership.position));
             let is_waived = || {
@@ -146,13 +146,13 @@ fn is_safe(leading: &Leading<'_>, step: &MoveStep) -> bool {
             !membership.is_joint() && (membership.last_voters().len(), voters.len()) != (1, 2)
         }
         MoveStep::Finish(voters) => {
-            voters.contains(&leading.replica) || !is_enforced(Rule::HandOver)
+            voters.contains(&leading.replica) || !is_enforced(Rule::TransferLeadership)
         }
         _ => true,
     }
 }
 
-fn choose(leading: &Leading<'_>) -> MoveStep {
+fn choose(leading: &MoveInputs<'_>) -> MoveStep {
     if !leading.is_committed {
         return MoveStep::Wait(Reason::Uncommitted);
     }
@@ -166,23 +166,23 @@ fn choose(leading: &Leading<'_>) -> MoveStep {
         .copy
         .planned_move
         .as_ref()
-        .map_or(MoveStep::Rest, |planned_move| execute_move(leading, planned_move))
+        .map_or(MoveStep::Idle, |planned_move| execute_move(leading, planned_move))
 }
 
 /// Rows 1 and 2.
 ///
 /// A leader outside the new set must not finish it. An only voter campaigns at once, whatever lease
 /// it has granted, and the old leader would continue to serve reads.
-fn leave_joint(leading: &Leading<'_>) -> MoveStep {
+fn leave_joint(leading: &MoveInputs<'_>) -> MoveStep {
     let new = leading.membership.last_voters();
-    if new.contains(&leading.replica) || !is_enforced(Rule::HandOver) {
+    if new.contains(&leading.replica) || !is_enforced(Rule::TransferLeadership) {
         return MoveStep::Finish(new.clone());
     }
     vote::transfer_leadership(leading, new)
 }
 
 /// Rows 3 to 5: everything that no planned move adds.
-fn clean_up(leading: &Leading<'_>) -> Option<MoveStep> {
+fn clean_up(leading: &MoveInputs<'_>) -> Option<MoveStep> {
     let membership = leading.membership;
     let is_named = |replica: ReplicaId| {
         leading.copy.adds(replica) || leading.present.is_some_and(|records| records.adds(replica))
@@ -206,7 +206,7 @@ fn clean_up(leading: &Leading<'_>) -> Option<MoveStep> {
     if record.planned_on == Some(membership.position) && is_enforced(Rule::Fence) {
         return Some(MoveStep::Fence(membership.last_voters().clone()));
     }
-    Some(MoveStep::Condemn(*replica))
+    Some(MoveStep::MarkRemoved(*replica))
 }
 
 /// Whether the replica was planned on `position` or an older one. If not, this leader is deposed or
@@ -218,7 +218,7 @@ fn is_older(record: &ReplicaRecord, position: LogIndex) -> bool {
 }
 
 /// Rows 6 to 11.
-fn execute_move(leading: &Leading<'_>, planned_move: &PlannedMove) -> MoveStep {
+fn execute_move(leading: &MoveInputs<'_>, planned_move: &PlannedMove) -> MoveStep {
     let membership = leading.membership;
     let is_planned_here = membership.position == planned_move.planned_on;
     if membership.position < planned_move.planned_on && is_enforced(Rule::Order) {
@@ -246,7 +246,7 @@ fn execute_move(leading: &Leading<'_>, planned_move: &PlannedMove) -> MoveStep {
 }
 
 /// Row 7. All new replicas join in one entry, since that entry changes the position.
-fn add_learners(leading: &Leading<'_>, newcomers: BTreeMap<ReplicaId, NodeId>) -> MoveStep {
+fn add_learners(leading: &MoveInputs<'_>, newcomers: BTreeMap<ReplicaId, NodeId>) -> MoveStep {
     if !leading.has_slot {
         return MoveStep::Wait(Reason::SourceIsBusy);
     }
@@ -255,8 +255,8 @@ fn add_learners(leading: &Leading<'_>, newcomers: BTreeMap<ReplicaId, NodeId>) -
         let peer = peer(id);
         if peer.connected_for.is_none() {
             Some(Reason::Disconnected(*id))
-        } else if !peer.has_room {
-            Some(Reason::NoRoom(*node))
+        } else if !peer.has_disk_space {
+            Some(Reason::NoSpace(*node))
         } else {
             (!peer.has_slot).then_some(Reason::TargetIsBusy(*node))
         }

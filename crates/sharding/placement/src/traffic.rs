@@ -42,7 +42,7 @@ pub struct Traffic {
 
 /// Decides when the recorded [`Traffic`] is replaced.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Drift {
+pub struct TrafficChangeDetector {
     /// The time since which the record has been outdated.
     since: Option<Duration>,
 }
@@ -67,7 +67,7 @@ impl Traffic {
     /// The pressure on a range is the mean of two rates: that of its reactor, and that of its node
     /// per reactor. This is a congestion game with linear costs, so each change lowers a potential:
     /// the sum of rate × (pressure + pressure if it were alone on its node) over all ranges.
-    pub fn relieve(
+    pub fn balance_leaders(
         &self,
         leaders: &mut BTreeMap<RangeId, NodeId>,
         placement: &Placement,
@@ -104,7 +104,7 @@ impl Traffic {
     }
 }
 
-impl Drift {
+impl TrafficChangeDetector {
     /// Records a measurement, and returns whether it should replace the record. A record is
     /// outdated while it is off by more than a factor of 1.5 for any reactor, given the current
     /// `leaders`.

@@ -42,7 +42,7 @@ pub struct Node {
     /// The end of its maintenance, since the Unix epoch.
     pub maintained_until: Option<Duration>,
     /// The time since the planner last reached it; zero while it is connected.
-    pub silent_for: Duration,
+    pub unreachable_for: Duration,
     /// Whether another node has reached it recently.
     pub is_heard_by_others: bool,
     /// The time for which its Raft logs have not advanced because its write-ahead log is full.
@@ -69,20 +69,24 @@ impl Node {
 
     /// Whether it responds and its logs advance.
     pub(crate) fn is_replicating(&self) -> bool {
-        self.silent_for.is_zero() && self.stalled_for.is_zero() && self.state != NodeState::Removed
+        self.unreachable_for.is_zero()
+            && self.stalled_for.is_zero()
+            && self.state != NodeState::Removed
     }
 
     /// Whether it has been unreachable from all nodes for `dead_after`. No node measures the
     /// downtime of a removed node, which still has voters after a recovery.
     pub(crate) fn is_dead(&self, dead_after: Duration) -> bool {
-        let is_unreachable = !self.silent_for.is_zero() && self.silent_for >= dead_after;
+        let is_unreachable = !self.unreachable_for.is_zero() && self.unreachable_for >= dead_after;
         (is_unreachable && !self.is_heard_by_others) || self.state == NodeState::Removed
     }
 
     /// Whether it responds, but its logs have not advanced for as long as `dead_after`. Its votes
     /// are of no more use to a write than those of a dead node.
     pub(crate) fn is_stalled(&self, dead_after: Duration) -> bool {
-        self.silent_for.is_zero() && !self.stalled_for.is_zero() && self.stalled_for >= dead_after
+        self.unreachable_for.is_zero()
+            && !self.stalled_for.is_zero()
+            && self.stalled_for >= dead_after
     }
 
     /// Whether it may hold replicas, now or soon.
@@ -105,7 +109,7 @@ pub struct Range {
     /// The number of replicas wanted; ignored for range 0, which follows the number of nodes.
     pub replicas_wanted: usize,
     /// Its membership, as its leader has last published it in range 0.
-    pub copy: Membership,
+    pub membership: Membership,
     /// Its planned change of members, and for each of its replicas the record in range 0 that says
     /// at which membership it may join and whether it was removed.
     pub records: RangeRecords,
@@ -122,7 +126,7 @@ pub struct Range {
     pub unreadable: BTreeSet<ReplicaId>,
     /// Whether members differ without proof of which are wrong. Then no member is removed without
     /// need, until all members in `wrong` are on lost nodes.
-    pub is_doubtful: bool,
+    pub has_unresolved_divergence: bool,
     /// Learners that have caught up, according to the leader. The others use a snapshot slot.
     pub caught_up: BTreeSet<ReplicaId>,
     /// Whether a split is planned. A change of members would cancel it.
@@ -145,26 +149,26 @@ impl Range {
     }
 
     pub(crate) fn voters(&self) -> &BTreeSet<ReplicaId> {
-        self.copy.last_voters()
+        self.membership.last_voters()
     }
 
     /// Returns the nodes of the voters that are not in `without`.
     pub(crate) fn nodes_without(&self, without: &[ReplicaId]) -> Vec<NodeId> {
         let staying = self.voters().iter().filter(|id| !without.contains(id));
-        staying.filter_map(|id| self.copy.members.get(id).copied()).collect()
+        staying.filter_map(|id| self.membership.members.get(id).copied()).collect()
     }
 
     /// Whether `node` has a replica of the range, is about to, or has to destroy one first.
     pub(crate) fn occupies(&self, node: NodeId) -> bool {
-        self.copy.members.values().any(|host| *host == node)
+        self.membership.members.values().any(|host| *host == node)
             || self.records.replicas.values().any(|record| record.node == node)
     }
 
     /// Whether nothing is left of earlier moves, as far as this copy shows.
     pub(crate) fn is_clean(&self) -> bool {
         let mut records = self.records.replicas.iter();
-        let is_stray = |id| !self.copy.is_voter(id);
-        self.copy.learners().next().is_none()
+        let is_stray = |id| !self.membership.is_voter(id);
+        self.membership.learners().next().is_none()
             && !records.any(|(id, record)| record.is_active() && is_stray(*id))
     }
 }
@@ -179,7 +183,7 @@ pub struct ClusterView {
     pub ranges: BTreeMap<RangeId, Range>,
     /// The nodes of each new range that has had no leader yet. Its replicas count as load, and
     /// cannot move.
-    pub unfounded: Vec<Vec<NodeId>>,
+    pub unbootstrapped: Vec<Vec<NodeId>>,
     /// The next replica id to take.
     pub next_replica: ReplicaId,
     /// The time after which an unreachable node is replaced.
@@ -235,7 +239,8 @@ impl ClusterView {
         let staying = || self.nodes.iter().filter(|(_, node)| node.stays());
         let is_lost = |node: &Node| liveness::is_lost(self, node);
         let has_grown = hosts.len() > 3 || range.records.planned_move.is_some();
-        let is_there = |node: &Node| node.silent_for.is_zero() || (has_grown && !is_lost(node));
+        let is_there =
+            |node: &Node| node.unreachable_for.is_zero() || (has_grown && !is_lost(node));
         let there = staying().filter(|(_, node)| is_there(node)).count();
         let spared = staying().any(|(id, node)| hosts.contains(id) && is_lost(node));
         let may_be_cut_off =
@@ -264,7 +269,7 @@ impl ClusterView {
 
     /// Returns the node that hosts the member `replica` of `range`.
     pub(crate) fn node_of(&self, range: &Range, replica: ReplicaId) -> Option<&Node> {
-        range.copy.members.get(&replica).and_then(|node| self.nodes.get(node))
+        range.membership.members.get(&replica).and_then(|node| self.nodes.get(node))
     }
 
     /// Returns the number of voters of `range` that may still acknowledge an entry.

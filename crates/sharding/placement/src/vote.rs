@@ -16,7 +16,7 @@ use holdfast_env::defect;
 use holdfast_model::ReplicaId;
 
 use crate::rule::{Rule, is_enforced};
-use crate::{Leading, MoveStep, PlannedMove, Reason};
+use crate::{MoveInputs, MoveStep, PlannedMove, Reason};
 
 /// The time for which newcomers must have been connected before they vote, in a range that has a
 /// single voter. Two of them are a majority at once, and the old voter alone could not undo the
@@ -30,7 +30,7 @@ pub(crate) fn majority(voters: usize) -> usize {
 
 /// Replaces the voters as planned, as soon as that is safe. The move's newcomers must be learners,
 /// and the replicas that it removes voters.
-pub(crate) fn change(leading: &Leading<'_>, planned_move: &PlannedMove) -> MoveStep {
+pub(crate) fn change(leading: &MoveInputs<'_>, planned_move: &PlannedMove) -> MoveStep {
     let old = leading.membership.last_voters();
     let staying: BTreeSet<ReplicaId> = old.difference(&planned_move.remove).copied().collect();
     let new: BTreeSet<ReplicaId> = staying.iter().chain(planned_move.add.keys()).copied().collect();
@@ -48,7 +48,7 @@ pub(crate) fn change(leading: &Leading<'_>, planned_move: &PlannedMove) -> MoveS
 
 /// Returns why the voters cannot change from `old` to `new` now. `staying` are in both sets.
 fn obstacle(
-    leading: &Leading<'_>,
+    leading: &MoveInputs<'_>,
     planned_move: &PlannedMove,
     old: &BTreeSet<ReplicaId>,
     staying: &BTreeSet<ReplicaId>,
@@ -81,7 +81,7 @@ fn obstacle(
 }
 
 /// Returns why `replica` cannot be counted on now, if so.
-fn lag(leading: &Leading<'_>, replica: ReplicaId) -> Option<Reason> {
+fn lag(leading: &MoveInputs<'_>, replica: ReplicaId) -> Option<Reason> {
     if replica == leading.replica {
         return None;
     }
@@ -95,9 +95,9 @@ fn lag(leading: &Leading<'_>, replica: ReplicaId) -> Option<Reason> {
 }
 
 /// Transfers leadership to the member of `set` that has applied most.
-pub(crate) fn transfer_leadership(leading: &Leading<'_>, set: &BTreeSet<ReplicaId>) -> MoveStep {
+pub(crate) fn transfer_leadership(leading: &MoveInputs<'_>, set: &BTreeSet<ReplicaId>) -> MoveStep {
     let able = set.iter().copied().filter(|id| lag(leading, *id).is_none());
     let applied = |id: &ReplicaId| leading.peers.get(id).map(|peer| peer.applied);
     let successor = able.filter(|id| *id != leading.replica).max_by_key(applied);
-    successor.map_or(MoveStep::Wait(Reason::NoSuccessor), MoveStep::HandOver)
+    successor.map_or(MoveStep::Wait(Reason::NoSuccessor), MoveStep::TransferLeadership)
 }

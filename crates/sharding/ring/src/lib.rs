@@ -33,7 +33,7 @@ pub use keyspaces::{Keyspaces, leaders_by_keyspace};
 pub use leaders::leaders;
 pub use moves::{Move, moves};
 pub use ring::{Ring, RingNode, TOKENS_PER_WEIGHT};
-pub use shares::{REPLICA, Zone, zone_shares};
+pub use shares::{MILLI_PER_REPLICA, Zone, zone_shares};
 
 /// The replicas of each range, most preferred node first.
 pub type Placement = BTreeMap<RangeId, Vec<NodeId>>;

@@ -12,7 +12,7 @@ use holdfast_model::{NodeId, RangeId};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Placement;
-use crate::shares::{REPLICA, Recipient, Zone, shares, zone_shares};
+use crate::shares::{MILLI_PER_REPLICA, Recipient, Zone, shares, zone_shares};
 
 /// Tokens of a node of weight 1.0.
 pub const TOKENS_PER_WEIGHT: u64 = 256;
@@ -182,7 +182,7 @@ impl Loads {
             let recipient = |member: &usize| Recipient {
                 weight: ring.members[*member].weight,
                 min: 0,
-                max: ranges.len() as u64 * REPLICA,
+                max: ranges.len() as u64 * MILLI_PER_REPLICA,
             };
             let recipients: Vec<Recipient> = members.iter().map(recipient).collect();
             for (member, amount) in members.into_iter().zip(shares(zone_share, &recipients)) {
@@ -194,13 +194,13 @@ impl Loads {
 
     /// Whether the member may hold one more replica. The bound is rounded up to whole replicas.
     fn has_capacity(&self, member: usize) -> bool {
-        let bound = (self.share[member] * LOAD_MAX_PERCENT).div_ceil(100 * REPLICA);
+        let bound = (self.share[member] * LOAD_MAX_PERCENT).div_ceil(100 * MILLI_PER_REPLICA);
         self.held[member] < bound
     }
 
     /// The member's load relative to its share if it held one more replica, for sorting.
     fn overload(&self, member: usize) -> u64 {
-        (self.held[member] + 1) * REPLICA * REPLICA / self.share[member].max(1)
+        (self.held[member] + 1) * MILLI_PER_REPLICA * MILLI_PER_REPLICA / self.share[member].max(1)
     }
 }
 

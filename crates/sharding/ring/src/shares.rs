@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 /// Shares are counted in thousandths of a replica.
-pub const REPLICA: u64 = 1_000;
+pub const MILLI_PER_REPLICA: u64 = 1_000;
 
 /// Binary places of the water level, a fixed-point number.
 const LEVEL_BITS: u32 = 24;
@@ -62,10 +62,10 @@ pub fn zone_shares(zones: &[Zone], wanted: &[u64]) -> Vec<u64> {
         for (recipient, zone) in recipients.iter_mut().zip(zones) {
             let most = zone.nodes.min(fullest);
             let least = zone.nodes.min(fullest.saturating_sub(1)).max(most.saturating_sub(unused));
-            recipient.min += least * ranges * REPLICA;
-            recipient.max += most * ranges * REPLICA;
+            recipient.min += least * ranges * MILLI_PER_REPLICA;
+            recipient.max += most * ranges * MILLI_PER_REPLICA;
         }
-        total += replicas * ranges * REPLICA;
+        total += replicas * ranges * MILLI_PER_REPLICA;
     }
     shares(total, &recipients)
 }

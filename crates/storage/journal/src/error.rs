@@ -126,7 +126,7 @@ impl Error {
     pub fn is_space(&self) -> bool {
         match self {
             Self::Full { .. } => true,
-            Self::Io { source, .. } => holdfast_env::lacks_room(source),
+            Self::Io { source, .. } => holdfast_env::is_out_of_space_or_descriptors(source),
             _ => false,
         }
     }

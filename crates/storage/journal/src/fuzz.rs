@@ -100,7 +100,7 @@ fn use_mark(bytes: &[u8]) -> bool {
         run: 1,
         previous_checksum: 1,
         number: 1,
-        claim: 1,
+        durable_below: 1,
         first_sequence: 1,
         body_bytes: bytes.len() as u32,
         records: 0,

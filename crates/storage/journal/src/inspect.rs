@@ -56,7 +56,7 @@ pub struct InspectedBatch {
     pub number: u64,
     /// Batches below this number were durable when it was written. The command prints it as
     /// "claim".
-    pub claim: u64,
+    pub durable_below: u64,
     /// Sequence number of its first record.
     pub first_sequence: u64,
     /// Sequence number of the oldest segment that was needed when it was written.
@@ -131,7 +131,7 @@ impl SegmentInspector {
             bytes: header.batch_bytes(),
             kind: header.kind,
             number: header.number,
-            claim: header.claim,
+            durable_below: header.durable_below,
             first_sequence: header.first_sequence,
             oldest: header.oldest,
             linked,

@@ -17,7 +17,7 @@ use smallvec::SmallVec;
 
 use crate::error::{Error, Result};
 use crate::group::{Entry, GroupId, LogPosition, LogState};
-use crate::queue::{Done, WakePolicy};
+use crate::queue::{DurableCallback, WakePolicy};
 use crate::read;
 use crate::state::JournalState;
 use crate::stats::Stats;
@@ -134,7 +134,7 @@ impl Journal {
     /// # Errors
     /// [`Error::Full`](crate::Error::Full): nothing was queued; purge or wait, then retry. Other
     /// caller errors change nothing. After any error `done` is dropped without being called.
-    pub fn append(&self, group: GroupId, entries: Vec<Entry>, done: Done) -> Result<()> {
+    pub fn append(&self, group: GroupId, entries: Vec<Entry>, done: DurableCallback) -> Result<()> {
         self.append_waking(group, &entries, &mut Some(done), WakePolicy::Now)
     }
 
@@ -147,11 +147,11 @@ impl Journal {
     /// # Errors
     /// Those of [`Journal::append`], but `done` is taken only on success, so a retry can reuse it.
     /// If it is `None`, an earlier callback of the group stays as it is.
-    pub fn append_held(
+    pub fn append_deferring_wake(
         &self,
         group: GroupId,
         entries: &[Entry],
-        done: &mut Option<Done>,
+        done: &mut Option<DurableCallback>,
     ) -> Result<()> {
         self.append_waking(group, entries, done, WakePolicy::AtRelease)
     }
@@ -169,7 +169,7 @@ impl Journal {
         &self,
         group: GroupId,
         entries: &[Entry],
-        done: &mut Option<Done>,
+        done: &mut Option<DurableCallback>,
         wake: WakePolicy,
     ) -> Result<()> {
         // The superseded callback is dropped here, after the lock was released.
@@ -181,13 +181,18 @@ impl Journal {
     /// Saves the group's vote (at most 64 bytes); it is durable when `done` is called.
     ///
     /// Never fails for lack of space; other errors are those of [`Journal::append`].
-    pub fn save_vote(&self, group: GroupId, vote: Bytes, done: Done) -> Result<()> {
+    pub fn save_vote(&self, group: GroupId, vote: Bytes, done: DurableCallback) -> Result<()> {
         self.change(|state| state.save_vote(group, vote, done))
     }
 
     /// Removes the entries after index `last`, all entries if `None`; durable when `done` is
     /// called. No later call supersedes `done`. Never fails for lack of space.
-    pub fn truncate_after(&self, group: GroupId, last: Option<u64>, done: Done) -> Result<()> {
+    pub fn truncate_after(
+        &self,
+        group: GroupId,
+        last: Option<u64>,
+        done: DurableCallback,
+    ) -> Result<()> {
         self.change(|state| state.truncate_after(group, last, done))
     }
 
@@ -207,12 +212,17 @@ impl Journal {
     ///
     /// # Errors
     /// `GroupExists`, `TooLarge`, `TooManyGroups`, `Full`.
-    pub fn create_group(&self, group: GroupId, descriptor: Bytes, done: Done) -> Result<()> {
+    pub fn create_group(
+        &self,
+        group: GroupId,
+        descriptor: Bytes,
+        done: DurableCallback,
+    ) -> Result<()> {
         self.change(|state| state.create_group(group, descriptor, done))
     }
 
     /// Destroys a group and all its records. The only change that a retired group allows.
-    pub fn destroy_group(&self, group: GroupId, done: Done) -> Result<()> {
+    pub fn destroy_group(&self, group: GroupId, done: DurableCallback) -> Result<()> {
         self.change(|state| state.destroy_group(group, done))
     }
 
@@ -417,7 +427,7 @@ impl Journal {
 
     /// Whether an append of `bytes`, headers included, would be accepted now. Also true after a
     /// failure: the append then reports it.
-    pub fn has_room(&self, bytes: u64) -> bool {
+    pub fn has_space_for(&self, bytes: u64) -> bool {
         self.lock().accepts_append(bytes)
     }
 

@@ -80,7 +80,7 @@ pub use options::{
     CLIENT_USAGE_PERCENT_MAX, DESCRIPTOR_BYTES_MAX, JournalOptions, SEGMENT_BYTES_MAX,
     SEGMENT_BYTES_MIN, SEGMENTS_MIN, VOTE_BYTES_MAX,
 };
-pub use queue::Done;
+pub use queue::DurableCallback;
 pub use record::RecordKind;
 pub use recovery::{RecoveredGroup, Recovery, check_formats};
 pub use segment::SegmentHeader;

@@ -23,7 +23,7 @@ use crate::segment_table::RecordAddress;
 
 /// Callback that is called once, without locks held, when the records it was queued with are
 /// durable or can never become durable.
-pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
+pub type DurableCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// Payloads of at least this size are written from their own buffer instead of being copied.
 const EXTERNAL_BYTES_MIN: usize = 16 * 1024;
@@ -80,14 +80,14 @@ pub(crate) struct WriteBuffer {
     pub(crate) bytes: u64,
     /// Size of the longest record, bytes.
     pub(crate) largest: u64,
-    callbacks: Vec<Done>,
+    callbacks: Vec<DurableCallback>,
     /// Ordered by group, with one callback for each. Unlike a map, it keeps its capacity.
-    appended: Vec<(GroupId, Done)>,
+    appended: Vec<(GroupId, DurableCallback)>,
 }
 
 impl WriteBuffer {
     /// Takes the callbacks out, in the order they are to be called.
-    pub(crate) fn take_callbacks(&mut self) -> impl Iterator<Item = Done> {
+    pub(crate) fn take_callbacks(&mut self) -> impl Iterator<Item = DurableCallback> {
         std::mem::take(&mut self.callbacks)
             .into_iter()
             .chain(self.appended.drain(..).map(|(_, done)| done))
@@ -212,7 +212,11 @@ impl Queue {
 
     /// Adds the callback of appended entries. Returns the one it supersedes, which the caller must
     /// drop without locks held.
-    pub(crate) fn appended(&mut self, group: GroupId, done: Done) -> Option<Done> {
+    pub(crate) fn appended(
+        &mut self,
+        group: GroupId,
+        done: DurableCallback,
+    ) -> Option<DurableCallback> {
         let appended = &mut self.work.appended;
         match appended.binary_search_by_key(&group, |(group, _)| *group) {
             Ok(at) => appended.get_mut(at).map(|(_, known)| std::mem::replace(known, done)),
@@ -224,7 +228,7 @@ impl Queue {
     }
 
     /// Adds a callback that no later one supersedes.
-    pub(crate) fn done(&mut self, done: Done) {
+    pub(crate) fn done(&mut self, done: DurableCallback) {
         self.work.callbacks.push(done);
     }
 

@@ -303,7 +303,7 @@ impl Writer {
             written_up_to: end.offset,
             number: end.number,
             previous_checksum: end.previous_checksum.unwrap_or(0),
-            claim: end.number,
+            durable_below: end.number,
             sequence: end.sequence,
             oldest: used.first().map_or(0, |open| open.segment.sequence),
             oldest_since: end.number,

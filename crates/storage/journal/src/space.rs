@@ -29,7 +29,7 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_env::{Disk, File, OpenMode, lacks_room};
+use holdfast_env::{Disk, File, OpenMode, is_out_of_space_or_descriptors};
 
 use crate::error::{Error, IoContext, Result};
 use crate::group::{GroupId, LogPosition, STATE_RECORD_KINDS};
@@ -203,7 +203,10 @@ impl Writer {
 
     /// Turns a prepared file into the current segment.
     fn begin_segment(&mut self) -> Result<()> {
-        assert_eq!(self.claim, self.number, "a segment is durable before the next one begins");
+        assert_eq!(
+            self.durable_below, self.number,
+            "a segment is durable before the next one begins"
+        );
         let spare = self.spares.take();
         let sequence = self.spares.number();
         assert!(sequence > self.current.sequence, "the numbers of segments rise");
@@ -291,7 +294,7 @@ impl Writer {
         let any = state.segment_table.begins_below(self.oldest);
         let urgent = state.queue.urgent;
         drop(state);
-        let is_recorded = self.claim > self.oldest_since;
+        let is_recorded = self.durable_below > self.oldest_since;
         if !any || (urgent && !is_recorded) {
             return Ok(false);
         }
@@ -358,7 +361,7 @@ impl Writer {
         let allocated = file.allocate(bytes).and_then(|()| file.sync_all());
         match allocated {
             Ok(()) => {}
-            Err(error) if lacks_room(&error) => {
+            Err(error) if is_out_of_space_or_descriptors(&error) => {
                 drop(file);
                 self.disk.remove_file(&path).at("remove", &path)?;
                 return Err(Error::Io { operation: "allocate", path, source: error });

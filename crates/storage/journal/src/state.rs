@@ -25,7 +25,7 @@ use crate::error::{Error, Result};
 use crate::group::{Entry, Group, GroupId, LogPosition, RecordRef};
 use crate::options::{CLIENT_USAGE_PERCENT_MAX, DESCRIPTOR_BYTES_MAX, JournalOptions};
 use crate::options::{TAIL_BYTES, VOTE_BYTES_MAX, segment_capacity};
-use crate::queue::{Done, NewRecord, Queue, QueuedRecord, WakePolicy};
+use crate::queue::{DurableCallback, NewRecord, Queue, QueuedRecord, WakePolicy};
 use crate::record::{RecordKind, record_bytes};
 use crate::segment_table::{RecordAddress, SegmentTable};
 use crate::stats::Stats;
@@ -255,9 +255,9 @@ impl JournalState {
         &mut self,
         group: GroupId,
         entries: &[Entry],
-        done: &mut Option<Done>,
+        done: &mut Option<DurableCallback>,
         wake: WakePolicy,
-    ) -> Result<Option<Done>> {
+    ) -> Result<Option<DurableCallback>> {
         let next = Self::writable(&mut self.groups, &self.poisoned, group)?.next_index();
         let (bytes, largest) = self.check_entries(group, next, entries)?;
         if self.is_queue_full(bytes) || !self.has_space(bytes, largest) {
@@ -315,7 +315,12 @@ impl JournalState {
     }
 
     /// Queues the group's vote.
-    pub(crate) fn save_vote(&mut self, group: GroupId, vote: Bytes, done: Done) -> Result<()> {
+    pub(crate) fn save_vote(
+        &mut self,
+        group: GroupId,
+        vote: Bytes,
+        done: DurableCallback,
+    ) -> Result<()> {
         check_size("vote", vote.len(), VOTE_BYTES_MAX)?;
         Self::writable(&mut self.groups, &self.poisoned, group)?.vote = Some(vote.clone());
         self.push_state_record(group, RecordKind::Vote, LogPosition::default(), vote);
@@ -329,7 +334,7 @@ impl JournalState {
         &mut self,
         group: GroupId,
         last: Option<u64>,
-        done: Done,
+        done: DurableCallback,
     ) -> Result<()> {
         let state = Self::writable(&mut self.groups, &self.poisoned, group)?;
         let index = last.map_or(0, |last| last.saturating_add(1));
@@ -390,7 +395,7 @@ impl JournalState {
         &mut self,
         group: GroupId,
         descriptor: Bytes,
-        done: Done,
+        done: DurableCallback,
     ) -> Result<()> {
         self.check()?;
         check_size("descriptor", descriptor.len(), DESCRIPTOR_BYTES_MAX)?;
@@ -414,7 +419,7 @@ impl JournalState {
     }
 
     /// Destroys a group, even one that was retired.
-    pub(crate) fn destroy_group(&mut self, group: GroupId, done: Done) -> Result<()> {
+    pub(crate) fn destroy_group(&mut self, group: GroupId, done: DurableCallback) -> Result<()> {
         self.check()?;
         let mut state = self.groups.remove(&group).ok_or(Error::UnknownGroup(group))?;
         let draft = NewRecord {

@@ -165,7 +165,7 @@ impl<'a> Scanner<'a> {
                 continue;
             }
             first.get_or_insert((here, header, checksum));
-            if header.claim > self.end.number || !self.begun {
+            if header.durable_below > self.end.number || !self.begun {
                 self.note_damage(self.end);
                 return first;
             }
@@ -209,7 +209,7 @@ impl<'a> Scanner<'a> {
         while let Some(open) = self.segments.get(segment) {
             let found = self.window.next_header(&open.segment, offset);
             match found.filter(|(_, header, _)| self.may_belong(segment, header)) {
-                Some((_, header, _)) if header.claim > number => return true,
+                Some((_, header, _)) if header.durable_below > number => return true,
                 Some((at, header, _)) => offset = at + header.batch_bytes(),
                 None => {
                     segment += 1;

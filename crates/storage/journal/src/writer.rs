@@ -69,7 +69,7 @@ pub enum Step {
     /// Wrote, and left the sync to the next step; only from [`Writer::half_step`].
     Unsynced,
     /// Freed or preallocated a segment, or copied needed records out of the oldest one. Step again.
-    Tended,
+    Maintained,
     /// Nothing to do, until work is queued or, if given, this much time has passed.
     Idle {
         /// Time after which a mark is due.
@@ -105,7 +105,7 @@ pub struct Writer {
     /// Checksum of the last batch, which the next one repeats to prove that it follows it.
     pub(crate) previous_checksum: u64,
     /// Batches below this number are durable.
-    pub(crate) claim: u64,
+    pub(crate) durable_below: u64,
     /// Sequence number of the next record to be written.
     pub(crate) sequence: u64,
     /// The oldest segment that is needed; batches record it from number `oldest_since` on.
@@ -172,11 +172,11 @@ impl Writer {
                 self.journal.lock().counters.probe_began = Some(now);
                 self.witness.repeat().map_err(|error| self.fail(None, error))?;
                 self.journal.lock().is_probing = false;
-                return Ok(Step::Tended);
+                return Ok(Step::Maintained);
             }
             let did_work = self.maintain().map_err(|error| self.fail(None, error))?;
             if did_work {
-                return Ok(Step::Tended);
+                return Ok(Step::Maintained);
             }
             return Ok(Step::Idle { next: self.mark_due(&mut self.journal.lock()) });
         };
@@ -309,7 +309,7 @@ impl Writer {
 
     /// Writes the current state of the log to the witness.
     pub(crate) fn write_witness(&mut self) -> Result<()> {
-        assert_eq!(self.claim, self.number, "the witness speaks of what is durable");
+        assert_eq!(self.durable_below, self.number, "the witness speaks of what is durable");
         self.witness.write(self.oldest, self.current.sequence, self.sequence)?;
         self.witnessed_at = self.clock.monotonic();
         Ok(())
@@ -320,7 +320,7 @@ impl Writer {
         // A seeded bug passes, so that it tests the check for lost writes and not these lines.
         let is_seeded = holdfast_env::defect!(ACKNOWLEDGE_BEFORE_FSYNC);
         assert!(
-            self.claim == self.number || is_seeded,
+            self.durable_below == self.number || is_seeded,
             "a callback runs after the sync that covers it"
         );
         let is_witnessed = self.witness.last().newest == self.current.sequence;
@@ -369,7 +369,7 @@ impl Writer {
             synced = self.current.file.sync_data();
         }
         synced.at("sync", &self.current.path)?;
-        self.claim = self.number;
+        self.durable_below = self.number;
         self.last_sync = self.clock.monotonic();
         self.journal.lock().counters.note_sync(self.last_sync.saturating_sub(began));
         Ok(())
@@ -464,7 +464,7 @@ impl Writer {
             run: self.run,
             previous_checksum: self.previous_checksum,
             number: self.number,
-            claim: self.claim,
+            durable_below: self.durable_below,
             first_sequence: self.sequence,
             body_bytes: u32::try_from(body_bytes).expect("a batch fits a segment"),
             records: 0,

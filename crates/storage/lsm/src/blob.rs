@@ -128,7 +128,7 @@ impl BlobFile {
         let mut header = [0; HEADER_BYTES];
         file.read_exact_at(&mut header, 0).map_err(|e| missing_is_corrupt(e, &path, "read"))?;
         let span_epoch = read_epoch(&header).unwrap_or(0);
-        if header[..] != encode_header(descriptor.birth, span_epoch)[..] {
+        if header[..] != encode_header(descriptor.unique_id, span_epoch)[..] {
             let other = "blob file is not the one listed in the manifest";
             return Err(newer_format_error(&path, &header)
                 .unwrap_or_else(|| Error::corrupt(&path, 0, other)));
@@ -235,8 +235,8 @@ impl Drop for BlobFile {
 
 /// Returns the unique id in a header whose checksum is right, for callers without a manifest.
 pub(crate) fn read_unique_id(header: &[u8]) -> Option<UniqueId> {
-    let birth = Decoder::new(header.get(16..)?).u128()?;
-    (header == encode_header(birth, read_epoch(header)?)).then_some(birth)
+    let unique_id = Decoder::new(header.get(16..)?).u128()?;
+    (header == encode_header(unique_id, read_epoch(header)?)).then_some(unique_id)
 }
 
 /// Returns the epoch in a header, without verifying it.
@@ -249,13 +249,17 @@ fn read_epoch(header: &[u8]) -> Option<u64> {
 pub(crate) fn newer_format_error(path: &Path, header: &[u8]) -> Option<Error> {
     let covered = header.get(..32).filter(|covered| covered.starts_with(MAGIC))?;
     let found = Decoder::new(header.get(8..)?).u32().filter(|found| *found > VERSION)?;
-    let birth = Decoder::new(header.get(16..)?).u128()?;
+    let unique_id = Decoder::new(header.get(16..)?).u128()?;
     let sum = Decoder::new(header.get(32..)?).u64()?;
     let path = path.to_path_buf();
-    (sum == checksum::at(birth, 0, covered)).then_some(Error::Newer { path, found, known: VERSION })
+    (sum == checksum::at(unique_id, 0, covered)).then_some(Error::Newer {
+        path,
+        found,
+        known: VERSION,
+    })
 }
 
-fn encode_header(birth: UniqueId, span_epoch: u64) -> Vec<u8> {
+fn encode_header(unique_id: UniqueId, span_epoch: u64) -> Vec<u8> {
     let (version, epoch) = if span_epoch > FIRST_EPOCH {
         (VERSION, u32::try_from(span_epoch).expect("each epoch halves a span of 64 bits"))
     } else {
@@ -265,8 +269,8 @@ fn encode_header(birth: UniqueId, span_epoch: u64) -> Vec<u8> {
     out.extend_from_slice(MAGIC);
     out.put_u32(version);
     out.put_u32(epoch);
-    out.put_u128(birth);
-    let checksum = checksum::at(birth, 0, &out);
+    out.put_u128(unique_id);
+    let checksum = checksum::at(unique_id, 0, &out);
     out.put_u64(checksum);
     out
 }
@@ -282,13 +286,13 @@ impl BlobWriter {
         disk: &dyn Disk,
         path: &Path,
         number: u64,
-        birth: UniqueId,
+        unique_id: UniqueId,
         span_epoch: u64,
         compression: Compression,
         throttle: Throttle,
     ) -> Result<Self> {
-        let mut file_writer = FileWriter::create(disk, path, number, birth, throttle)?;
-        file_writer.append(&encode_header(birth, span_epoch));
+        let mut file_writer = FileWriter::create(disk, path, number, unique_id, throttle)?;
+        file_writer.append(&encode_header(unique_id, span_epoch));
         Ok(Self { file_writer, compression })
     }
 

@@ -10,16 +10,16 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 pub(crate) type UniqueId = u128;
 
 /// Checksum of `bytes` at `offset` of the file with `unique_id`.
-pub(crate) fn at(birth: UniqueId, offset: u64, bytes: &[u8]) -> u64 {
-    xxh3_64_with_seed(bytes, seed(birth, offset))
+pub(crate) fn at(unique_id: UniqueId, offset: u64, bytes: &[u8]) -> u64 {
+    xxh3_64_with_seed(bytes, seed(unique_id, offset))
 }
 
 /// The checksum of a whole file, computed as it is written or read.
 pub(crate) struct FileChecksum(Xxh3);
 
 impl FileChecksum {
-    pub(crate) fn new(birth: UniqueId) -> Self {
-        Self(Xxh3::with_seed(seed(birth, u64::MAX)))
+    pub(crate) fn new(unique_id: UniqueId) -> Self {
+        Self(Xxh3::with_seed(seed(unique_id, u64::MAX)))
     }
 
     pub(crate) fn update(&mut self, bytes: &[u8]) {
@@ -31,10 +31,10 @@ impl FileChecksum {
     }
 }
 
-fn seed(birth: UniqueId, offset: u64) -> u64 {
+fn seed(unique_id: UniqueId, offset: u64) -> u64 {
     // `defect!` is true only if a test enables this seeded bug: the position is ignored.
     if holdfast_env::defect!(CHECKSUM_WITHOUT_POSITION) {
         return 0;
     }
-    xxh3_64_with_seed(&birth.to_le_bytes(), offset)
+    xxh3_64_with_seed(&unique_id.to_le_bytes(), offset)
 }

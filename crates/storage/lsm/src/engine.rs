@@ -27,15 +27,15 @@ use crate::read::{
     Direction, IsWanted, KeyRange, ListScan, Scan, VersionCursor, VersionQuery, collect_changes,
     collect_versions, count_keys, get_many, sample_keys,
 };
-use crate::replace::{self, Verified};
+use crate::replace::{self, VerifiedFiles};
 use crate::replay;
 use crate::scrub::Scrubber;
 use crate::shared::Shared;
 use crate::snapshot::Snapshot;
-use crate::span::{Owns, SpanFilter};
+use crate::span::{OwnsKeyFn, SpanFilter};
 use crate::stats::{Stats, overload_milli};
 use crate::table::{Lookup, ReadMode, SeqRange, key_hash};
-use crate::tree::{Durable, Tree, TreeState};
+use crate::tree::{DurablePositionFn, Tree, TreeState};
 use crate::types::{Batch, Cached, Change, Changes, Family, Placeholder, ReadPoint, Record};
 use crate::view::StateView;
 
@@ -65,7 +65,7 @@ impl Engine {
         entropy: Arc<dyn Entropy>,
         dir: &Path,
         shared: Arc<Shared>,
-        durable: Durable,
+        durable: DurablePositionFn,
         options: EngineOptions,
     ) -> Result<Self> {
         options.validate()?;
@@ -159,7 +159,7 @@ impl Engine {
     ///
     /// # Errors
     /// As [`Engine::get`].
-    pub fn get_resident(
+    pub fn get_from_page_cache(
         &self,
         family: Family,
         key: &[u8],
@@ -445,7 +445,7 @@ impl Engine {
     /// `since` is the index of the log entry that changed the span for the `epoch`-th time; a
     /// span of an epoch at or below the one in force is ignored. Must be called again after
     /// every opening, and before that entry is published. Later entries write no foreign keys.
-    pub fn set_span(&self, epoch: u64, since: LogIndex, owns: Owns) {
+    pub fn set_span(&self, epoch: u64, since: LogIndex, owns: OwnsKeyFn) {
         let _writer = self.tree.writer.lock();
         let earlier = self.tree.span.load_full();
         if earlier.as_ref().is_none_or(|span| span.epoch < epoch) {
@@ -607,7 +607,7 @@ impl Engine {
     /// # Errors
     /// [`Error::Unflushed`] if a memtable has records; [`Error::Invalidated`]; environment and
     /// corruption errors. Nothing is staged then, and the call can be repeated.
-    pub fn stage_links(&self, dir: &Path, batch: Batch, point: ReadPoint) -> Result<Verified> {
+    pub fn stage_links(&self, dir: &Path, batch: Batch, point: ReadPoint) -> Result<VerifiedFiles> {
         links::stage(&self.tree, dir, &batch, point)
     }
 
@@ -633,7 +633,7 @@ impl Engine {
     /// # Errors
     /// [`Error::NotDurable`]: nothing happened, try again when the journal is durable up to
     /// `journal_position`. [`Error::NoSpace`]: nothing happened, try again.
-    pub fn switch_to(&self, staged: &Verified, journal_position: u64) -> Result<ReadPoint> {
+    pub fn switch_to(&self, staged: &VerifiedFiles, journal_position: u64) -> Result<ReadPoint> {
         replace::switch_to(&self.tree, staged, journal_position)
     }
 

@@ -36,7 +36,7 @@ pub enum Error {
     Canceled,
     /// The engine was destroyed, or a snapshot has replaced the files that the job worked on.
     #[error("the engine was destroyed or replaced")]
-    Void,
+    Invalidated,
     /// An option is out of its bounds.
     #[error("engine option {option} must be {reason}")]
     Option {
@@ -155,7 +155,7 @@ impl Error {
             return Self::corrupt(path, 0, BAD_SECTOR);
         }
         let path = path.to_path_buf();
-        if !fatal && holdfast_env::lacks_room(&source) {
+        if !fatal && holdfast_env::is_out_of_space_or_descriptors(&source) {
             return Self::NoSpace { path, source };
         }
         let fatal = fatal || is_device_failure(&source);

@@ -70,7 +70,7 @@ impl FileWriter {
         disk: &dyn Disk,
         path: &Path,
         number: u64,
-        birth: UniqueId,
+        unique_id: UniqueId,
         throttle: Throttle,
     ) -> Result<Self> {
         let file =
@@ -78,8 +78,8 @@ impl FileWriter {
         Ok(Self {
             file,
             path: path.to_path_buf(),
-            descriptor: FileDescriptor { number, bytes: 0, birth, checksum: 0 },
-            hasher: FileChecksum::new(birth),
+            descriptor: FileDescriptor { number, bytes: 0, unique_id, checksum: 0 },
+            hasher: FileChecksum::new(unique_id),
             pending: Vec::new(),
             written: 0,
             reserved: 0,
@@ -88,8 +88,8 @@ impl FileWriter {
     }
 
     /// Returns the random id of the file, which seeds its checksums.
-    pub(crate) fn birth(&self) -> UniqueId {
-        self.descriptor.birth
+    pub(crate) fn unique_id(&self) -> UniqueId {
+        self.descriptor.unique_id
     }
 
     pub(crate) fn number(&self) -> u64 {
@@ -108,9 +108,9 @@ impl FileWriter {
 
     /// Appends `content` as a block with its checksum trailer, and returns its location.
     pub(crate) fn append_block(&mut self, content: &[u8], compression: Compression) -> BlockHandle {
-        let birth = self.birth();
+        let unique_id = self.unique_id();
         let offset = self.position();
-        store_block(content, compression, birth, offset, &mut self.pending)
+        store_block(content, compression, unique_id, offset, &mut self.pending)
     }
 
     /// Writes the collected bytes if there are enough of them.

@@ -38,14 +38,14 @@ pub(crate) fn put(bytes: &mut [u8], at: usize, sum: u64) {
 /// Decodes a manifest: header of 32 bytes, then records of marker, length, checksum and payload.
 fn use_manifest(bytes: &[u8]) -> bool {
     let mut sealed = bytes.to_vec();
-    let birth = |bytes: &[u8]| Some(u128::from_le_bytes(*bytes.get(16..32)?.first_chunk()?));
-    let birth = birth(&sealed).unwrap_or(UNIQUE_ID);
+    let unique_id = |bytes: &[u8]| Some(u128::from_le_bytes(*bytes.get(16..32)?.first_chunk()?));
+    let unique_id = unique_id(&sealed).unwrap_or(UNIQUE_ID);
     let mut at = 32;
     while let Some(length) = sealed.get(at + 4..at + 8) {
         let length = length.to_vec();
         let bytes = u32::from_le_bytes([length[0], length[1], length[2], length[3]]) as usize;
         let Some(payload) = sealed.get(at + 16..).and_then(|rest| rest.get(..bytes)) else { break };
-        let sum = checksum::at(birth, at as u64, &[&length[..], payload].concat());
+        let sum = checksum::at(unique_id, at as u64, &[&length[..], payload].concat());
         put(&mut sealed, at + 8, sum);
         at += 16 + bytes;
     }

@@ -174,7 +174,7 @@ impl Generation {
     /// work, so that the space of their files is freed soon.
     pub(crate) fn check(&self) -> Result<()> {
         if self.is_invalidated() {
-            return Err(Error::Void);
+            return Err(Error::Invalidated);
         }
         Ok(())
     }

@@ -30,13 +30,13 @@ pub(crate) const SPLIT_REWRITE_STEP_BYTES: u64 = 512 << 10;
 
 /// Deletes the files of an engine after [`Engine::abandon`](crate::Engine::abandon), or those of a
 /// snapshot that has arrived, after [`abandon_dir`](crate::abandon_dir).
-pub struct Remains {
+pub struct GradualDeletion {
     disk: Arc<dyn Disk>,
     files: Vec<PathBuf>,
     step_bytes: u64,
 }
 
-impl Remains {
+impl GradualDeletion {
     /// Looks for the files that the engine in `dir` has left; there may be none.
     ///
     /// # Errors
@@ -101,7 +101,7 @@ impl Remains {
     }
 }
 
-impl fmt::Debug for Remains {
+impl fmt::Debug for GradualDeletion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Remains").field("files", &self.files).finish_non_exhaustive()
     }

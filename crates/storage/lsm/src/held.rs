@@ -76,7 +76,7 @@ impl HeldState {
 
     /// Releases the memtables if all their records are in tables by now; scans in progress keep
     /// theirs. Returns whether no memtable is left.
-    pub fn leave_memory(&mut self) -> bool {
+    pub fn release_memtables(&mut self) -> bool {
         if let Some(version) = self.tables.get()
             && !self.state.sealed.is_empty()
         {

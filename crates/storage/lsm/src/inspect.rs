@@ -104,7 +104,7 @@ pub struct InspectedTable {
     /// Length of the file.
     pub bytes: u64,
     /// The unique id of the file.
-    pub birth: u128,
+    pub unique_id: u128,
     /// The version of its format; from 3 on, its indexes store counts of keys.
     pub format: u32,
     /// The watermark it was written with.
@@ -138,7 +138,7 @@ pub struct InspectedFile {
     /// Its length, bytes.
     pub bytes: u64,
     /// The unique id of the file.
-    pub birth: u128,
+    pub unique_id: u128,
     /// Checksum of the whole file.
     pub checksum: u64,
 }
@@ -183,7 +183,7 @@ pub struct InspectedBlob {
     /// Length of the file.
     pub bytes: u64,
     /// The unique id in its header.
-    pub birth: u128,
+    pub unique_id: u128,
     /// Header, and the values that tables beside it refer to.
     pub sections: Vec<Section>,
     /// Bytes of these values, as stored.
@@ -281,15 +281,15 @@ fn read_blob(
     found.bytes = file.len().map_err(failed)?;
     let mut header = vec![0; blob::HEADER_BYTES.min(usize::try_from(found.bytes).unwrap_or(0))];
     file.read_exact_at(&mut header, 0).map_err(failed)?;
-    let Some(birth) = blob::read_unique_id(&header) else {
+    let Some(unique_id) = blob::read_unique_id(&header) else {
         let what = "blob file has an incomplete header".to_owned();
         found.problems.push(Problem { path: path.to_path_buf(), offset: 0, what });
         return Ok(found);
     };
-    found.birth = birth;
+    found.unique_id = unique_id;
     let bytes = blob::HEADER_BYTES as u64;
     found.sections.push(Section { name: "header", offset: 0, bytes, is_checked: true });
-    let descriptor = FileDescriptor { number: 0, bytes: found.bytes, birth, checksum: 0 };
+    let descriptor = FileDescriptor { number: 0, bytes: found.bytes, unique_id, checksum: 0 };
     let mut references: Vec<_> = references.to_vec();
     references.sort_unstable();
     for (_, offset, bytes, raw) in references {
@@ -390,8 +390,8 @@ impl InspectedTree {
             return Ok(true);
         }
         if verify {
-            let InspectedFile { number, bytes, birth, checksum, .. } = *file;
-            let descriptor = FileDescriptor { number, bytes, birth, checksum };
+            let InspectedFile { number, bytes, unique_id, checksum, .. } = *file;
+            let descriptor = FileDescriptor { number, bytes, unique_id, checksum };
             if let Err(error) = verify_file(disk, path, &descriptor) {
                 record_problem(&mut self.problems, error)?;
             }
@@ -416,8 +416,8 @@ fn record_problem(problems: &mut Vec<Problem>, error: Error) -> Result<()> {
 }
 
 fn file(level: Option<usize>, file: &FileDescriptor) -> InspectedFile {
-    let FileDescriptor { number, bytes, birth, checksum } = *file;
-    InspectedFile { level, number, bytes, birth, checksum }
+    let FileDescriptor { number, bytes, unique_id, checksum } = *file;
+    InspectedFile { level, number, bytes, unique_id, checksum }
 }
 
 fn files(edit: &Edit) -> Vec<InspectedFile> {

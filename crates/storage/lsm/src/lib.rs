@@ -91,20 +91,21 @@ mod watermark;
 pub use engine::Engine;
 pub use error::{Error, Result};
 pub use formats::check_formats;
-pub use gradual_deletion::Remains;
+pub use gradual_deletion::GradualDeletion;
 pub use held::HeldState;
 pub use jobs::{DefragmentState, Defragmentation, Job, JobKind};
 pub use options::{CompactionStyle, Compression, EngineOptions, ExpiresAt, HeadBytes};
 pub use read::{IsWanted, Scan, VersionCursor, VersionPosition, VersionQuery};
 pub use replace::{
-    Completed, Staging, Verified, abandon_dir, is_remains, remove_remains, staged_for, staging_dir,
+    Staging, StagingOutcome, VerifiedFiles, abandon_dir, is_abandoned_dir, remove_abandoned,
+    staged_for, staging_dir,
 };
 pub use scrub::{Scrubbed, Scrubber};
 pub use shared::{Shared, SharedOptions, SharedStats};
 pub use snapshot::{FileCheck, Snapshot, SnapshotFile};
-pub use span::Owns;
+pub use span::OwnsKeyFn;
 pub use stats::Stats;
-pub use tree::Durable;
+pub use tree::DurablePositionFn;
 pub use types::{
     Batch, Cached, Change, Changes, Family, Placeholder, RangeDeletion, ReadPoint, Record,
 };

@@ -27,7 +27,7 @@ use crate::error::{Error, Result};
 use crate::jobs::{JobOutput, write_unlisted};
 use crate::manifest::{LeveledTable, encode_manifest};
 use crate::memtable::{Memtable, MemtableEnd};
-use crate::replace::{Verified, create_empty};
+use crate::replace::{VerifiedFiles, create_empty};
 use crate::snapshot::PinnedFile;
 use crate::table::{IndexLoading, missing_is_corrupt, verify_file};
 use crate::tree::Tree;
@@ -49,7 +49,12 @@ pub(crate) fn prepare(tree: &Tree) -> Result<()> {
 
 /// Creates `dir` with links to all files, a new table for `batch` (internal records of the new
 /// half), and a manifest that ends at `point`, a revision and log index.
-pub(crate) fn stage(tree: &Tree, dir: &Path, batch: &Batch, point: ReadPoint) -> Result<Verified> {
+pub(crate) fn stage(
+    tree: &Tree,
+    dir: &Path,
+    batch: &Batch,
+    point: ReadPoint,
+) -> Result<VerifiedFiles> {
     let state = tree.state.load_full();
     let version = &state.version;
     // Fails if the tree was destroyed, or replaced by a Raft snapshot.
@@ -89,7 +94,7 @@ fn populate(
     dir: &Path,
     batch: &Batch,
     point: ReadPoint,
-) -> Result<Verified> {
+) -> Result<VerifiedFiles> {
     create_empty(tree.context.disk.as_ref(), dir)?;
     // The table is written among the tree's own and linked like them. Its number is then above
     // theirs, which makes it the newest of level 0. Its first link is removed with `produced`.
@@ -109,7 +114,7 @@ fn populate(
     base.added_blobs.extend(blobs.iter().map(|used| *used.file.descriptor()));
     let manifest = encode_manifest(&base, tree.entropy.u128());
     // The writes of both trees wait until the second one has opened the files.
-    Verified::finish(tree.context.disk.as_ref(), dir, &manifest, IndexLoading::Lazy)
+    VerifiedFiles::finish(tree.context.disk.as_ref(), dir, &manifest, IndexLoading::Lazy)
 }
 
 fn write_batch(
@@ -153,7 +158,7 @@ fn copy(disk: &dyn Disk, file: &PinnedFile, to: &Path) -> Result<()> {
     let target =
         open_with_retries(|| disk.open(to, OpenMode::CreateNew)).map_err(failed("create"))?;
     target.allocate(descriptor.bytes).map_err(failed("reserve"))?;
-    let mut hasher = FileChecksum::new(descriptor.birth);
+    let mut hasher = FileChecksum::new(descriptor.unique_id);
     let mut buffer = Vec::new();
     let mut offset = 0;
     while offset < descriptor.bytes {

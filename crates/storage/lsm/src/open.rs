@@ -39,7 +39,7 @@ use crate::shared::Shared;
 use crate::stats::Counters;
 use crate::swap::ArcSwap;
 use crate::table::{FileContext, IndexLoading, Table, TableFile};
-use crate::tree::{Durable, Tree, TreeState};
+use crate::tree::{DurablePositionFn, Tree, TreeState};
 use crate::version::Version;
 use crate::watermark::Watermarks;
 
@@ -53,7 +53,7 @@ pub(crate) fn open_tree(
     entropy: Arc<dyn Entropy>,
     dir: &Path,
     shared: Arc<Shared>,
-    durable: Durable,
+    durable: DurablePositionFn,
     options: EngineOptions,
 ) -> Result<Tree> {
     let context = FileContext::new(disk, shared, options.resident_index_bytes);

@@ -70,9 +70,9 @@ impl StagingFile {
 
 /// The outcome of [`Staging::complete`].
 #[derive(Debug)]
-pub enum Completed {
+pub enum StagingOutcome {
     /// All files are there, verified and durable.
-    Verified(Verified),
+    VerifiedFiles(VerifiedFiles),
     /// These files differ from the manifest; write them again.
     Damaged(Staging, Vec<String>),
 }
@@ -195,31 +195,31 @@ impl Staging {
     ///
     /// # Errors
     /// Environment errors; the files collected so far are lost.
-    pub fn complete(mut self) -> Result<Completed> {
+    pub fn complete(mut self) -> Result<StagingOutcome> {
         while self.verify_some(u64::MAX)? {}
         let damaged = self.files.values().filter(|f| f.verification.lock().is_damaged());
         let damaged: Vec<String> = damaged.map(|f| f.expected.name.clone()).collect();
         if damaged.is_empty() {
-            let verified = Verified::finish(
+            let verified = VerifiedFiles::finish(
                 self.disk.as_ref(),
                 &self.dir,
                 &self.manifest,
                 IndexLoading::Eager,
             )?;
-            return Ok(Completed::Verified(verified));
+            return Ok(StagingOutcome::VerifiedFiles(verified));
         }
-        Ok(Completed::Damaged(self, damaged))
+        Ok(StagingOutcome::Damaged(self, damaged))
     }
 }
 
 /// A directory of staged files that are durable and verified.
 #[derive(Debug)]
-pub struct Verified {
+pub struct VerifiedFiles {
     dir: PathBuf,
     indexes: IndexLoading,
 }
 
-impl Verified {
+impl VerifiedFiles {
     /// Adds the manifest to the files in `dir`, which are durable and verified.
     pub(crate) fn finish(
         disk: &dyn Disk,
@@ -253,7 +253,7 @@ impl fmt::Debug for Staging {
 /// See [`Engine::switch_to`](crate::Engine::switch_to).
 pub(crate) fn switch_to(
     tree: &Tree,
-    staged: &Verified,
+    staged: &VerifiedFiles,
     journal_position: u64,
 ) -> Result<ReadPoint> {
     let durable = (tree.durable)();
@@ -263,7 +263,7 @@ pub(crate) fn switch_to(
     let disk = tree.context.disk.as_ref();
     let _writer = tree.writer.lock();
     if tree.context.is_destroyed() {
-        return Err(Error::Void);
+        return Err(Error::Invalidated);
     }
     let old = tree.state.load().version.generation.clone();
     let _manifest = old.manifest.lock();
@@ -335,9 +335,9 @@ fn install(tree: &Tree, version: Version, journal_position: u64) -> ReadPoint {
 pub(crate) fn destroy(tree: &Tree) -> Result<()> {
     let disk = tree.context.disk.as_ref();
     let name = abandon(tree)?;
-    remove_remains(disk, &name)?;
+    remove_abandoned(disk, &name)?;
     // An earlier attempt may have left this.
-    remove_remains(disk, &tree.dir)
+    remove_abandoned(disk, &tree.dir)
 }
 
 /// See [`Engine::abandon`](crate::Engine::abandon). Returns the name for [`remove_abandoned`].
@@ -382,7 +382,7 @@ pub fn abandon_dir(disk: &dyn Disk, dir: &Path) -> Result<PathBuf> {
 ///
 /// # Errors
 /// Environment errors: call again.
-pub fn remove_remains(disk: &dyn Disk, dir: &Path) -> Result<()> {
+pub fn remove_abandoned(disk: &dyn Disk, dir: &Path) -> Result<()> {
     let gone = abandoned_path(dir);
     let failed = |action| move |e| Error::io(action, dir, e);
     let has_remains = disk.exists(&gone).map_err(failed("look for"))?;
@@ -394,7 +394,7 @@ pub fn remove_remains(disk: &dyn Disk, dir: &Path) -> Result<()> {
 
 /// Whether `path` is what an [`Engine::destroy`](crate::Engine::destroy) has left of an engine; it
 /// can be deleted.
-pub fn is_remains(path: &Path) -> bool {
+pub fn is_abandoned_dir(path: &Path) -> bool {
     path.extension() == abandoned_path(Path::new("x")).extension()
 }
 

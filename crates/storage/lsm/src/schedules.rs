@@ -244,7 +244,7 @@ fn job_never_fails_because_its_engine_is_destroyed() {
             move || {
                 while let Some(job) = engine.next_job() {
                     let outcome = job.run();
-                    assert!(matches!(outcome, Ok(()) | Err(Error::Void)), "{outcome:?}");
+                    assert!(matches!(outcome, Ok(()) | Err(Error::Invalidated)), "{outcome:?}");
                 }
             }
         };

@@ -77,7 +77,7 @@ impl Scrubber {
                 break;
             };
             let bytes = match scrub.advance(&mut self.buffer, bytes_max - scrubbed.bytes) {
-                Err(_) if self.tree.context.is_destroyed() => return Err(Error::Void),
+                Err(_) if self.tree.context.is_destroyed() => return Err(Error::Invalidated),
                 Err(error) if error.is_corruption() || error.is_fatal() => {
                     self.done = scrub.file.descriptor().number;
                     return Err(error);
@@ -104,7 +104,7 @@ impl Scrubber {
             .into_iter()
             .filter(|file| file.descriptor().number > self.done)
             .min_by_key(|file| file.descriptor().number)?;
-        let hasher = FileChecksum::new(next.descriptor().birth);
+        let hasher = FileChecksum::new(next.descriptor().unique_id);
         let _generation = version.generation.clone();
         Some(FileScrub { file: next, _generation, hasher, offset: 0 })
     }

@@ -378,8 +378,8 @@ impl Shared {
     /// Frees the pooled memory that no memtable has needed since the last call. Call it every few
     /// seconds, on a thread that may take a millisecond: under constant writing the memory is then
     /// reused, and after a burst it is released.
-    pub fn free_unwanted(&self) {
-        self.chunks.free_unwanted();
+    pub fn trim_memory_pool(&self) {
+        self.chunks.trim_memory_pool();
     }
 
     pub(crate) fn chunks(&self) -> &Arc<ChunkPool> {

@@ -147,7 +147,7 @@ impl Snapshot {
     pub fn check(&self, file: usize) -> Option<FileCheck> {
         let descriptor = self.pinned.get(file)?.descriptor();
         Some(FileCheck {
-            hasher: FileChecksum::new(descriptor.birth),
+            hasher: FileChecksum::new(descriptor.unique_id),
             expected: descriptor.checksum,
         })
     }

@@ -31,7 +31,7 @@ use crate::types::{Family, ReadPoint};
 pub(crate) const FIRST_EPOCH: u64 = 1;
 
 /// A function that returns whether a key of a column family belongs to the tree.
-pub type Owns = Arc<dyn Fn(Family, &[u8]) -> bool + Send + Sync>;
+pub type OwnsKeyFn = Arc<dyn Fn(Family, &[u8]) -> bool + Send + Sync>;
 
 /// A span and the log entry from which on it is in force.
 #[derive(Clone)]
@@ -40,7 +40,7 @@ pub(crate) struct SpanFilter {
     pub(crate) epoch: u64,
     /// The log entry that changed it.
     pub(crate) since: LogIndex,
-    pub(crate) owns: Owns,
+    pub(crate) owns: OwnsKeyFn,
     /// The span before it, for states that do not cover that entry. There are as many as splits.
     pub(crate) earlier: Option<Arc<SpanFilter>>,
 }

@@ -36,7 +36,7 @@ use crate::version::Version;
 use crate::watermark::Watermarks;
 
 /// A function that returns the position up to which the journal is durable; it never goes back.
-pub type Durable = Arc<dyn Fn() -> u64 + Send + Sync>;
+pub type DurablePositionFn = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// The state that the engine, its jobs and its snapshots share.
 pub(crate) struct Tree {
@@ -44,7 +44,7 @@ pub(crate) struct Tree {
     pub(crate) context: FileContext,
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) options: EngineOptions,
-    pub(crate) durable: Durable,
+    pub(crate) durable: DurablePositionFn,
     /// The newest read point that readers may see.
     pub(crate) published: PublishedPoint,
     pub(crate) state: ArcSwap<TreeState>,
@@ -193,7 +193,7 @@ impl Tree {
     ) -> Result<()> {
         let _writer = self.writer.lock();
         if self.context.is_destroyed() {
-            return Err(Error::Void);
+            return Err(Error::Invalidated);
         }
         let before = self.published.load();
         assert!(

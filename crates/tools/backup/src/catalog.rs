@@ -73,7 +73,7 @@ pub struct Unreadable {
 
 /// A point in time that can be restored: a cut, with the backup that records it.
 #[derive(Clone, Copy, Debug)]
-pub struct Moment<'a> {
+pub struct BackupCut<'a> {
     /// The first backup at or after the cut, which records it.
     pub backup: &'a Backup,
     pub cut: &'a CutSummary,
@@ -244,20 +244,20 @@ impl Catalog {
     ///
     /// # Errors
     /// One of their manifests is missing or cannot be read.
-    pub fn lineage(&self, id: &str) -> Result<Vec<&Backup>> {
+    pub fn chain_up_to(&self, id: &str) -> Result<Vec<&Backup>> {
         self.back_to(id, Summary::is_full)
     }
 
     /// Returns all recorded cuts by time. Of two at the same time, that of a full backup is last.
-    pub fn moments(&self) -> Vec<Moment<'_>> {
-        let mut moments = Vec::new();
+    pub fn backup_cuts(&self) -> Vec<BackupCut<'_>> {
+        let mut backup_cuts = Vec::new();
         for backup in &self.backups {
-            moments.extend(backup.summary.cuts.iter().map(|cut| Moment { backup, cut }));
+            backup_cuts.extend(backup.summary.cuts.iter().map(|cut| BackupCut { backup, cut }));
         }
-        moments.sort_by_key(|backup_cut| {
+        backup_cuts.sort_by_key(|backup_cut| {
             (backup_cut.cut.wall_ms, backup_cut.backup.summary.is_full())
         });
-        moments
+        backup_cuts
     }
 
     /// Returns the whole manifest of a backup, with the owners that version 0.3.0 did not record.
@@ -285,7 +285,7 @@ impl Catalog {
     /// needed is missing, cannot be read, or does not continue the previous one.
     pub async fn resolve(
         &self,
-        backup_cut: Moment<'_>,
+        backup_cut: BackupCut<'_>,
         keyspace_id: u64,
     ) -> Result<KeyspaceLayers> {
         let (id, wall_ms) = (&backup_cut.backup.summary.id, backup_cut.cut.wall_ms);
@@ -354,19 +354,19 @@ impl Catalog {
 
 impl Backup {
     /// Returns the backup's own cut.
-    pub fn own_cut(&self) -> Moment<'_> {
-        Moment { backup: self, cut: self.summary.cuts.last().expect("a manifest has a cut") }
+    pub fn own_cut(&self) -> BackupCut<'_> {
+        BackupCut { backup: self, cut: self.summary.cuts.last().expect("a manifest has a cut") }
     }
 }
 
-impl<'a> Moment<'a> {
+impl<'a> BackupCut<'a> {
     /// Returns whether this is the backup's own cut, and not one between two backups.
     pub fn is_own_cut(&self) -> bool {
         self.cut.wall_ms == self.backup.summary.wall_ms()
     }
 
     /// Returns whether two backups record the same cut here.
-    pub fn is_same_cut(&self, other: &Moment<'_>) -> bool {
+    pub fn is_same_cut(&self, other: &BackupCut<'_>) -> bool {
         let id = self.backup.summary.cut_id;
         id != 0 && id == other.backup.summary.cut_id && self.cut.wall_ms == other.cut.wall_ms
     }

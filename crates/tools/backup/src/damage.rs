@@ -99,7 +99,7 @@ impl Catalog {
 ///
 /// # Errors
 /// The store cannot be written.
-pub async fn record_verdicts(
+pub async fn record_verification(
     catalog: &Catalog,
     report: &Report,
     complete_at_ms: Option<u64>,

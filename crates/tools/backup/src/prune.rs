@@ -27,7 +27,7 @@ use holdfast_env::defect;
 use holdfast_model::millis;
 
 use crate::catalog::{Backup, Catalog};
-pub use crate::damage::record_verdicts;
+pub use crate::damage::record_verification;
 use crate::format::{MANIFEST, backup_time_ms, is_object_name};
 use crate::store::{ObjectInfo, StoreError};
 use crate::verify::{Depth, Fault, verify};
@@ -150,7 +150,7 @@ pub async fn plan(
 ///
 /// # Errors
 /// A request to the store failed. A new plan deletes the rest.
-pub async fn carry_out(catalog: &Catalog, plan: &Plan) -> Result<()> {
+pub async fn execute_plan(catalog: &Catalog, plan: &Plan) -> Result<()> {
     let (archive, cluster) = (catalog.archive(), catalog.cluster());
     for chain in &plan.chains {
         if chain.kept_because.is_some() {
@@ -268,7 +268,7 @@ impl<'a> Verifier<'a> {
             };
         }
         // A store that is full must still be pruned.
-        let _ = record_verdicts(self.catalog, &report, Some(self.now_ms)).await;
+        let _ = record_verification(self.catalog, &report, Some(self.now_ms)).await;
         let state =
             if report.faults.is_empty() { BackupHealth::Sound } else { BackupHealth::Damaged };
         self.faults.extend(report.faults);

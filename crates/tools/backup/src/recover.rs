@@ -30,7 +30,9 @@ use crate::catalog::{Backup, Catalog};
 use crate::format::{KeyspaceSummary, format_time};
 use crate::merge::overlap;
 use crate::restore::RangeSource;
-use crate::verdict::{Gap, GapReport, KeyspaceState, Kind, KnownBackups, ResultState, find_gaps};
+use crate::verdict::{
+    Gap, GapKind, GapReport, KeyspaceState, KnownBackups, ResultState, find_gaps,
+};
 use crate::{Error, Result, Snapshot};
 
 /// The plan of a recovery, with what the store contributes.
@@ -106,7 +108,7 @@ pub async fn plan_without_store(
         let known =
             plan.backup_ms.map(|time_ms| format!(", such as that of {}", format_time(time_ms)));
         let text = format!("a backup may be newer than the survivors{}", known.unwrap_or_default());
-        plan.verdict.add(Gap::new(Kind::Unreadable, text));
+        plan.verdict.add(Gap::new(GapKind::Unreadable, text));
     }
     Ok(plan)
 }
@@ -235,7 +237,7 @@ impl Plan {
     /// Notes for each survivor whether the store is newer, as far as the verdict shows that.
     fn compare_survivors(&mut self, is_system_range_behind: bool) {
         let gaps = &self.verdict.gaps;
-        let is_readable = gaps.iter().all(|gap| gap.kind != Kind::Unreadable);
+        let is_readable = gaps.iter().all(|gap| gap.kind != GapKind::Unreadable);
         let compared = |range: &&RangeRecovery| range.action != RecoveryAction::Finish;
         for range in self.cluster.ranges.iter().filter(|it| it.survivor.is_some()).filter(compared)
         {

@@ -17,7 +17,7 @@ use holdfast_model::Span;
 use holdfast_model::limits::RANGES_PER_KEYSPACE_MAX;
 use holdfast_wire::v1::{KeyVersion, Keyspace, SavedAuthRecord};
 
-use crate::catalog::{Catalog, KeyspaceLayers, Layer, Moment};
+use crate::catalog::{BackupCut, Catalog, KeyspaceLayers, Layer};
 use crate::format::{FRAME_BYTES, RunReader, SpanPoint};
 use crate::merge::{self, FRAMES_BYTES_MAX, LeaseMerge, MERGES_MAX, MemoryBudget, Merge, Merged};
 use crate::splice::splice;
@@ -59,7 +59,11 @@ impl Snapshot {
     ///
     /// # Errors
     /// As for [`Catalog::resolve`].
-    pub async fn open(catalog: &Catalog, backup_cut: Moment<'_>, keyspace_id: u64) -> Result<Self> {
+    pub async fn open(
+        catalog: &Catalog,
+        backup_cut: BackupCut<'_>,
+        keyspace_id: u64,
+    ) -> Result<Self> {
         let mut resolved = catalog.resolve(backup_cut, keyspace_id).await?;
         // The clock of a replica without a leader does not advance, which must not prolong TTLs.
         for point in resolved.points.iter_mut().filter(|_| backup_cut.backup.summary.is_salvage) {
@@ -99,7 +103,7 @@ impl Snapshot {
         name: &str,
         prefix: &[u8],
         revision: u64,
-    ) -> Result<Moment<'a>> {
+    ) -> Result<BackupCut<'a>> {
         let mut ranges = 1;
         let (mut below, mut above) = (None, None);
         let salvages = catalog.backups().iter().rev().filter(|one| one.summary.is_salvage);
@@ -126,7 +130,7 @@ impl Snapshot {
                     |points: Vec<SpanPoint>| points.iter().all(|p| p.revision >= revision);
                 let mut cuts = backup.summary.cuts.iter();
                 let cut = cuts.find(|cut| keyspace.points(cut.wall_ms).is_some_and(reaches));
-                return Ok(cut.map_or(backup.own_cut(), |cut| Moment { backup, cut }));
+                return Ok(cut.map_or(backup.own_cut(), |cut| BackupCut { backup, cut }));
             }
         }
         if let Some(unreadable) = catalog.unreadable().last() {

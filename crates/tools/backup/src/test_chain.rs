@@ -15,7 +15,7 @@ use holdfast_model::{LeaseId, Span, position};
 use holdfast_wire::v1::{KeyVersion, Keyspace, SavedAuthRecord, SavedLease};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::catalog::{Catalog, Moment};
+use crate::catalog::{BackupCut, Catalog};
 use crate::format::{
     CutSummary, FRAME_BYTES, Key, KeyspaceBackup, KeyspaceSummary, MANIFEST, Manifest, Record, Run,
     SpanBackup, SpanPoint, Summary, Writer, backup_id, pack_cuts,
@@ -219,7 +219,7 @@ impl Chain {
         let catalog = self.catalog().await;
         let backup = catalog.backup(&cut.backup).unwrap();
         let cut = backup.summary.cuts.iter().find(|found| found.wall_ms == cut.wall_ms).unwrap();
-        Snapshot::open(&catalog, Moment { backup, cut }, KEYSPACE_ID).await.unwrap()
+        Snapshot::open(&catalog, BackupCut { backup, cut }, KEYSPACE_ID).await.unwrap()
     }
 
     pub fn split(&mut self) {

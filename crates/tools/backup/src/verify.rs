@@ -49,7 +49,7 @@ impl Observer for () {}
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// The backups that were checked, oldest first.
-    pub backups: Vec<Verdict>,
+    pub backups: Vec<BackupResult>,
     /// The faults. All backups are sound if and only if this is empty.
     pub faults: Vec<Fault>,
     /// The number of data objects of those backups.
@@ -60,7 +60,7 @@ pub struct Report {
 
 /// The result for one backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Verdict {
+pub struct BackupResult {
     pub id: String,
     /// Whether no fault was found in it or in a backup that it needs.
     pub is_sound: bool,
@@ -284,7 +284,7 @@ impl<'a> Verification<'a> {
             let equals = equals.get(id).map(|other| (*other).clone());
             let is_sound = self.is_sound(backup);
             let (id, missing_spans) = (id.clone(), backup.summary.missing_spans);
-            self.report.backups.push(Verdict { id, is_sound, missing_spans, digest, equals });
+            self.report.backups.push(BackupResult { id, is_sound, missing_spans, digest, equals });
         }
         self.report.faults.sort_by(|a, b| a.backups.first().cmp(&b.backups.first()));
         Ok(self.report)

@@ -120,9 +120,9 @@ fn segment(
     let columns = ["record", "offset", "kind", "group", "position", "moved", "payload"];
     let mut records = List::new("records", &columns);
     let mut batches: Vec<(u64, u64, bool)> = Vec::new();
-    let mut claim = 0;
+    let mut durable_below = 0;
     for batch in inspector {
-        claim = claim.max(batch.claim);
+        durable_below = durable_below.max(batch.durable_below);
         batches.push((batch.offset, batch.number, batch.whole));
         if list.len() < options.limit {
             list.row(row(&batch));
@@ -136,7 +136,9 @@ fn segment(
     document.list(records);
     let mut expected = header.first_number;
     // Only the batches below the highest claim are known to have been durable.
-    for (offset, number, whole) in batches.into_iter().filter(|(_, number, _)| *number < claim) {
+    for (offset, number, whole) in
+        batches.into_iter().filter(|(_, number, _)| *number < durable_below)
+    {
         if number < expected {
             continue;
         }
@@ -162,7 +164,7 @@ fn row(batch: &InspectedBatch) -> Vec<Value> {
         json!(batch.bytes),
         json!(kind),
         json!(batch.number),
-        json!(batch.claim),
+        json!(batch.durable_below),
         json!(batch.oldest),
         json!(batch.records.len().max(batch.tails.len())),
         json!(batch.whole),

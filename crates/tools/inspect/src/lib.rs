@@ -106,7 +106,7 @@ fn directory(
         // The directories of removed replicas, and of snapshots still being received, lack some
         // files.
         let is_complete = |path: &PathBuf| {
-            !holdfast_lsm::is_remains(path)
+            !holdfast_lsm::is_abandoned_dir(path)
                 && holdfast_lsm::staged_for(path).is_none()
                 && !holdfast_env::is_volume_entry(path)
         };

@@ -54,7 +54,7 @@ pub fn table(
     })?;
     document.section(path, "table");
     document.fact("bytes", found.bytes);
-    document.fact("birth", format!("{:032x}", found.birth));
+    document.fact("birth", format!("{:032x}", found.unique_id));
     document.fact("format", found.format);
     document.fact("watermark", found.floor);
     document.fact("garbage records", found.garbage);
@@ -168,7 +168,7 @@ fn state(found: &InspectedManifest, options: OutputOptions, document: &mut Docum
             json!(level(file)),
             json!(file.number),
             json!(file.bytes),
-            json!(format!("{:032x}", file.birth)),
+            json!(format!("{:032x}", file.unique_id)),
             json!(format!("{:016x}", file.checksum)),
         ]);
     }
@@ -204,7 +204,7 @@ pub fn blob(
     let found = inspect::blob(disk, path, options.verify || options.dump)?;
     document.section(path, "blob file");
     document.fact("bytes", found.bytes);
-    document.fact("birth", format!("{:032x}", found.birth));
+    document.fact("birth", format!("{:032x}", found.unique_id));
     document.fact("live bytes", found.live_bytes);
     if options.verify {
         // Only tables know where values begin: the output shows how many bytes are not checked.

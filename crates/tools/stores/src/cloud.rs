@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_backup::store::{Listing, ObjectInfo, Store, StoreError, Stored};
+use holdfast_backup::store::{Listing, ObjectInfo, Store, StoreError, StoreFuture};
 use holdfast_runtime::Backoff;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
@@ -144,7 +144,7 @@ impl Store for Cloud {
         self.connection.client().server.clone()
     }
 
-    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Stored<'a, ()> {
+    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> StoreFuture<'a, ()> {
         Box::pin(async move {
             let path = self.path("write", name)?;
             let put = |client| self.upload(client, &path, &content);
@@ -158,7 +158,7 @@ impl Store for Cloud {
         })
     }
 
-    fn get<'a>(&'a self, name: &'a str, range: Range<u64>) -> Stored<'a, Bytes> {
+    fn get<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
         Box::pin(async move {
             let path = self.path("read", name)?;
             let bytes = range.end.saturating_sub(range.start);
@@ -166,7 +166,7 @@ impl Store for Cloud {
         })
     }
 
-    fn list<'a>(&'a self, directory: &'a str) -> Stored<'a, Listing> {
+    fn list<'a>(&'a self, directory: &'a str) -> StoreFuture<'a, Listing> {
         Box::pin(async move {
             let path = &self.path("list", directory)?;
             let list = |client: Arc<Client>| async move {
@@ -186,7 +186,7 @@ impl Store for Cloud {
         })
     }
 
-    fn delete<'a>(&'a self, name: &'a str) -> Stored<'a, ()> {
+    fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()> {
         Box::pin(async move {
             let path = &self.path("delete", name)?;
             let delete = |client: Arc<Client>| async move { client.objects.delete(path).await };

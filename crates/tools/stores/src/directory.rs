@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use holdfast_backup::store::{Listing, ObjectInfo, Store, StoreError, Stored};
+use holdfast_backup::store::{Listing, ObjectInfo, Store, StoreError, StoreFuture};
 
 use crate::parents::{Parents, sync};
 use crate::{Access, Error};
@@ -46,7 +46,7 @@ impl Directory {
         action: &'static str,
         name: &'a str,
         work: impl FnOnce(&Path, &Path) -> io::Result<T> + Send + 'static,
-    ) -> Stored<'a, T> {
+    ) -> StoreFuture<'a, T> {
         Box::pin(async move {
             let root = self.root.clone();
             let path = root.join(PathBuf::from_iter(crate::parts(action, name)?));
@@ -77,11 +77,11 @@ impl Store for Directory {
         self.root.display().to_string().trim_end_matches('/').into()
     }
 
-    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Stored<'a, ()> {
+    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> StoreFuture<'a, ()> {
         self.run("write", name, move |root, path| put(root, path, &content))
     }
 
-    fn get<'a>(&'a self, name: &'a str, range: Range<u64>) -> Stored<'a, Bytes> {
+    fn get<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
         self.run("read", name, move |_, path| {
             let mut file = File::open(path)?;
             let end = range.end.min(file.metadata()?.len());
@@ -93,14 +93,14 @@ impl Store for Directory {
         })
     }
 
-    fn list<'a>(&'a self, directory: &'a str) -> Stored<'a, Listing> {
+    fn list<'a>(&'a self, directory: &'a str) -> StoreFuture<'a, Listing> {
         self.run("list", directory, |root, path| match list(path) {
             Err(error) if is_absent(root, &error) => Ok(Listing::default()),
             result => result,
         })
     }
 
-    fn delete<'a>(&'a self, name: &'a str) -> Stored<'a, ()> {
+    fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()> {
         self.run("delete", name, |root, path| {
             let name = path.file_name().unwrap_or_default();
             match Parents::open(root, path, Access::Read).and_then(|parents| parents.delete(name)) {

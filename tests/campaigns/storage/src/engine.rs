@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use holdfast_env::sim::{Random, SimDisk};
-use holdfast_lsm::{Engine, EngineOptions, Family, Owns, Record, Scan, Snapshot};
+use holdfast_lsm::{Engine, EngineOptions, Family, OwnsKeyFn, Record, Scan, Snapshot};
 use holdfast_model::LogIndex;
 
 use crate::camera::{Camera, Image, KEEP_PERCENT};
@@ -213,7 +213,7 @@ impl Run {
     fn set_span(&self, engine: &Engine, model: &Model) {
         let moved = model.moved.clone().filter(|(since, _)| *since <= model.point.index.0);
         let Some((since, bound)) = moved else { return };
-        let owns: Owns =
+        let owns: OwnsKeyFn =
             Arc::new(move |family, key| family != Family::Data || key < bound.as_ref());
         // A range that never split has epoch 1.
         engine.set_span(1 + self.spans, LogIndex(since), owns);

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use holdfast_env::sim::{Effect, Fault, Operation, Random, SimDisk};
 use holdfast_env::{Disk, OpenMode};
-use holdfast_lsm::{Completed, Staging};
+use holdfast_lsm::{StagingOutcome, Staging};
 
 use crate::camera::KEEP_PERCENT;
 use crate::campaign::Sums;
@@ -290,7 +290,7 @@ fn damage_staged(at_rest: AtRest, random: &mut Random, sums: &mut Sums) {
         let Some(file) = snapshot.files().first() else { continue };
         let name = dir.join(&file.name);
         disk.flip_bit(&name, random.below(file.bytes), random.u64() as u8).unwrap();
-        let is_noticed = matches!(staging.complete(), Ok(Completed::Damaged(..)));
+        let is_noticed = matches!(staging.complete(), Ok(StagingOutcome::Damaged(..)));
         assert!(is_noticed, "a damaged file of a snapshot was taken for good");
         sums.faults += 1;
         sums.detected += 1;

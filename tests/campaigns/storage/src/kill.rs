@@ -17,7 +17,7 @@ use holdfast_env::sim::Random;
 use holdfast_journal::{
     Entry, GroupId, Journal, JournalOptions, LogPosition, Recovery, Step, Writer,
 };
-use holdfast_lsm::{Durable, Engine, EngineOptions, ReadPoint, Shared, SharedOptions};
+use holdfast_lsm::{DurablePositionFn, Engine, EngineOptions, ReadPoint, Shared, SharedOptions};
 use holdfast_model::{RangeId, ReplicaId, Revision};
 
 use crate::command::Command;
@@ -88,7 +88,7 @@ fn open(dir: &Path, seed: u64) -> Opened {
     }
     let shared = Arc::new(Shared::new(SharedOptions::default()).unwrap());
     let gate = journal.clone();
-    let durable: Durable = Arc::new(move || gate.durable());
+    let durable: DurablePositionFn = Arc::new(move || gate.durable());
     let engine =
         Engine::open(disk, entropy, &dir.join("r1"), shared, durable, engine_options()).unwrap();
     let point = engine.durable_point().index.0;

@@ -12,10 +12,10 @@ use bytes::Bytes;
 use holdfast_env::Disk;
 use holdfast_env::sim::{Random, SimClock, SimDisk, SimEntropy, SimTime};
 use holdfast_journal::{
-    Done, Entry, Error as JournalError, GroupId, Journal, JournalOptions, LogPosition, Step, Writer,
+    DurableCallback, Entry, Error as JournalError, GroupId, Journal, JournalOptions, LogPosition, Step, Writer,
 };
 use holdfast_lsm::{
-    Completed, Durable, Engine, EngineOptions, Error as EngineError, Job, Shared, SharedOptions,
+    StagingOutcome, DurablePositionFn, Engine, EngineOptions, Error as EngineError, Job, Shared, SharedOptions,
     Staging,
 };
 use holdfast_model::{RangeId, ReplicaId, Revision};
@@ -239,7 +239,7 @@ fn open_engine(
     (options, seed): (&EngineOptions, u64),
 ) -> Result<Arc<Engine>, EngineError> {
     let journal = journal.clone();
-    let durable: Durable = Arc::new(move || journal.durable());
+    let durable: DurablePositionFn = Arc::new(move || journal.durable());
     let (disk, entropy) = (Arc::new(disk.clone()), Arc::new(SimEntropy::new(seed)));
     Engine::open(disk, entropy, dir, shared.clone(), durable, options.clone()).map(Arc::new)
 }
@@ -420,7 +420,7 @@ impl Node {
         let replica = &mut self.replicas[at];
         replica.votes += 1;
         let (vote, known) = (replica.votes, replica.known.vote.clone());
-        let done: Done = Box::new(move |result| {
+        let done: DurableCallback = Box::new(move |result| {
             if result.is_ok() {
                 known.fetch_max(vote, Ordering::SeqCst);
             }
@@ -475,7 +475,7 @@ impl Node {
         let known = Known::new(group);
         let stage = known.stage.clone();
         self.known.lock().unwrap().push(known.clone());
-        let done: Done = Box::new(move |result| {
+        let done: DurableCallback = Box::new(move |result| {
             if result.is_ok() {
                 stage.store(stage::LIVE, Ordering::SeqCst);
             }
@@ -518,7 +518,7 @@ impl Node {
         let files = self.disk.files(Path::new("/data")).expect("no sector is bad");
         let is_of_engine = |path: &&PathBuf| path.ancestors().any(|p| p.with_extension("") == dir);
         assert_eq!(files.keys().find(is_of_engine), None, "{group} ended and left a file");
-        let done: Done = Box::new(move |result| {
+        let done: DurableCallback = Box::new(move |result| {
             if result.is_ok() {
                 stage.store(stage::GONE, Ordering::SeqCst);
             }
@@ -544,7 +544,7 @@ impl Node {
             staging.write(&file.name, 0, &chunk)?;
         }
         // A snapshot that was damaged during the transfer is not installed.
-        let Completed::Verified(files) = staging.complete()? else { return Ok(()) };
+        let StagingOutcome::VerifiedFiles(files) = staging.complete()? else { return Ok(()) };
         let replica = &mut self.replicas[at];
         let applied = replica.applied();
         replica.epoch.fetch_add(1, Ordering::SeqCst);
@@ -600,7 +600,7 @@ impl Node {
         }
         if let Err(error) = ended
             && !error.is_no_space()
-            && !matches!(error, EngineError::Void)
+            && !matches!(error, EngineError::Invalidated)
         {
             return Err(error.into());
         }
@@ -720,7 +720,7 @@ impl Node {
 
 /// Returns a callback that records the entries up to `last` as acknowledged, unless the log was
 /// truncated in the meantime.
-fn acknowledge(replica: &Replica, last: u64) -> Done {
+fn acknowledge(replica: &Replica, last: u64) -> DurableCallback {
     let (known, epoch) = (replica.known.acked.clone(), replica.epoch.clone());
     let at = epoch.load(Ordering::SeqCst);
     Box::new(move |result| {

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use holdfast_model::limits::{ANSWER_BYTES_MAX, REQUEST_DEADLINE_MAX};
+use holdfast_model::limits::{REQUEST_DEADLINE_MAX, RESPONSE_MEMORY_BYTES_MAX};
 use holdfast_wire::etcd::etcdserverpb as pb;
 use holdfast_wire::etcd::mvccpb::KeyValue;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -29,7 +29,7 @@ const FEW: usize = 15;
 /// Number of changes that a watch reports.
 const CHANGES: usize = 30;
 /// Largest message accepted: an answer with everything around its values.
-const MESSAGE_BYTES_MAX: usize = 2 * ANSWER_BYTES_MAX;
+const MESSAGE_BYTES_MAX: usize = 2 * RESPONSE_MEMORY_BYTES_MAX;
 
 pub(super) const KINDS: [Kind; 8] = [
     ("ranges of etcd", VALUES * VALUE_BYTES, |clients, at| Box::pin(range(clients, at))),

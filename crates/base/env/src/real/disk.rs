@@ -17,7 +17,7 @@ use rustix::io::ReadWriteFlags;
 
 use crate::write_out::start_writeback;
 use crate::{Disk, DiskSpace, File, FileLock, Inodes, OpenMode};
-use crate::{open_with_retries, with_patience};
+use crate::{open_with_retries, with_descriptor_retries};
 
 /// Bytes that one write of [`File::fill`] has. The page cache keeps them in one folio, and ext4
 /// visits every block of a folio for each later write and sync there.
@@ -192,7 +192,7 @@ impl Disk for RealDisk {
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         // The caller has changed the directory and cannot go back.
-        with_patience(|| open_with_retries(|| fs::File::open(path)))?.sync_all()
+        with_descriptor_retries(|| open_with_retries(|| fs::File::open(path)))?.sync_all()
     }
 
     fn space(&self, path: &Path) -> io::Result<DiskSpace> {

@@ -226,7 +226,7 @@ impl SimDisk {
 
     /// Creates an empty disk whose file system copies on write and compresses: pages of zeros take
     /// no space, allocated or not, and to overwrite a page it needs the space of another one.
-    pub fn copying() -> Self {
+    pub fn copy_on_write() -> Self {
         let disk = Self::default();
         disk.state.lock().is_copy_on_write = true;
         disk
@@ -446,7 +446,7 @@ impl SimDisk {
     }
 
     fn open_existing(&self, path: &Path) -> io::Result<Inode> {
-        self.change(Operation::Look, path, |state| {
+        self.change(Operation::Metadata, path, |state| {
             let inode = state.tree.find_file(path)?;
             state.tree.opened(inode);
             Ok(inode)
@@ -501,11 +501,11 @@ impl Disk for SimDisk {
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>> {
-        self.change(Operation::Look, path, |state| state.tree.list(path))
+        self.change(Operation::Metadata, path, |state| state.tree.list(path))
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        self.change(Operation::Look, path, |state| Ok(state.tree.exists(path)))
+        self.change(Operation::Metadata, path, |state| Ok(state.tree.exists(path)))
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
@@ -520,7 +520,7 @@ impl Disk for SimDisk {
     }
 
     fn space(&self, path: &Path) -> io::Result<DiskSpace> {
-        self.change(Operation::Look, path, |state| {
+        self.change(Operation::Metadata, path, |state| {
             let total_bytes = state.capacity_bytes.unwrap_or(UNLIMITED_BYTES);
             let available_bytes = total_bytes.saturating_sub(state.used_bytes());
             Ok(DiskSpace { total_bytes, available_bytes, inodes: state.inodes() })

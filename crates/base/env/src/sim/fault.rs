@@ -15,7 +15,7 @@ use rustix::io::Errno;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Operation {
     /// Opening an existing file, listing, querying names, lengths or space.
-    Look,
+    Metadata,
     /// Reading bytes.
     Read,
     /// Creating a file or a directory.
@@ -41,7 +41,7 @@ pub enum Operation {
 impl Operation {
     /// Whether the operation changes the disk, or the data that survives a power cut.
     pub fn is_mutating(self) -> bool {
-        !matches!(self, Self::Look | Self::Read | Self::Lock)
+        !matches!(self, Self::Metadata | Self::Read | Self::Lock)
     }
 }
 

@@ -139,13 +139,14 @@ impl File for SimFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        self.disk
-            .change(Operation::Look, &self.path, |state| Ok(state.tree.content(self.inode)?.len()))
+        self.disk.change(Operation::Metadata, &self.path, |state| {
+            Ok(state.tree.content(self.inode)?.len())
+        })
     }
 
     /// Returns the number of hard links.
     fn links(&self) -> io::Result<u64> {
-        self.disk.change(Operation::Look, &self.path, |state| Ok(state.tree.links(self.inode)))
+        self.disk.change(Operation::Metadata, &self.path, |state| Ok(state.tree.links(self.inode)))
     }
 }
 

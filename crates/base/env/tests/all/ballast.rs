@@ -16,8 +16,8 @@ fn dir() -> &'static Path {
 }
 
 /// Returns a disk that copies on write, with a directory.
-fn copying() -> SimDisk {
-    let disk = SimDisk::copying();
+fn copy_on_write() -> SimDisk {
+    let disk = SimDisk::copy_on_write();
     disk.create_dir_all(dir()).unwrap();
     disk
 }
@@ -61,7 +61,7 @@ fn filled(disk: &dyn Disk, name: &str, pages: u64) -> Arc<dyn File> {
 #[test]
 fn what_was_allocated_can_be_written_on_a_full_disk_with_a_ballast_and_not_without() {
     for has_ballast in [false, true] {
-        let disk = copying();
+        let disk = copy_on_write();
         let ballast = with_ballast(&disk);
         complete(&ballast);
         let plain: &dyn Disk = &disk;
@@ -79,7 +79,7 @@ fn what_was_allocated_can_be_written_on_a_full_disk_with_a_ballast_and_not_witho
 
 #[test]
 fn files_that_grow_and_those_just_created_are_refused_and_leave_the_ballast_alone() {
-    let disk = copying();
+    let disk = copy_on_write();
     let ballast = with_ballast(&disk);
     complete(&ballast);
     let file = filled(&ballast, "manifest", 1);
@@ -101,7 +101,7 @@ fn files_that_grow_and_those_just_created_are_refused_and_leave_the_ballast_alon
 
 #[test]
 fn a_ballast_is_complete_again_once_there_is_room_and_never_larger() {
-    let disk = copying();
+    let disk = copy_on_write();
     let ballast = with_ballast(&disk);
     complete(&ballast);
     assert_eq!(length(&disk), PAGES * PAGE_BYTES);
@@ -116,7 +116,7 @@ fn a_ballast_is_complete_again_once_there_is_room_and_never_larger() {
 
 #[test]
 fn a_ballast_takes_only_the_room_that_it_is_given() {
-    let disk = copying();
+    let disk = copy_on_write();
     let ballast = with_ballast(&disk);
     (0..100).for_each(|_| ballast.keep_reserve(PAGE_BYTES - 1).unwrap());
     assert_eq!(length(&disk), 0);
@@ -126,7 +126,7 @@ fn a_ballast_takes_only_the_room_that_it_is_given() {
 
 #[test]
 fn what_a_quota_refuses_in_part_is_given_back_and_left_alone_for_a_while() {
-    let disk = copying();
+    let disk = copy_on_write();
     let ballast = with_ballast(&disk);
     ballast.keep_reserve(u64::MAX).unwrap();
     let quota = Fault::new(Operation::Write, Effect::ShortWrite { bytes: 100 });
@@ -142,7 +142,7 @@ fn what_a_quota_refuses_in_part_is_given_back_and_left_alone_for_a_while() {
 
 #[test]
 fn the_ballast_of_an_earlier_process_serves_the_next_one_from_its_start() {
-    let disk = copying();
+    let disk = copy_on_write();
     let ballast = with_ballast(&disk);
     complete(&ballast);
     drop(filled(&ballast, "log", 1));

@@ -18,7 +18,9 @@ use tokio_rustls::{TlsConnector, TlsStream};
 
 use super::ahead::ReadAhead;
 use super::encrypted::TlsConnection;
-use super::keyring::{CachedConfig, Demands, Keyring, TlsMaterial, provider, server_name};
+use super::keyring::{
+    CachedConfig, CertificateRequirements, Keyring, TlsMaterial, provider, server_name,
+};
 use super::{Error, Files, Protocol, problems, proven, versions};
 use crate::byte_stream::ByteStream;
 use crate::net::{BoxFuture, Ends, Listener, Net, Stream};
@@ -65,7 +67,7 @@ impl ClientTls {
     pub fn load(files: &Files) -> Result<Self, Error> {
         // The default `CertificateRequirements` require only that the certificate matches its key
         // and has not expired.
-        let keyring = Keyring::load(files.clone(), Demands::default())?;
+        let keyring = Keyring::load(files.clone(), CertificateRequirements::default())?;
         Ok(Self::with(&keyring, Servers::default(), Some(Instant::now())))
     }
 

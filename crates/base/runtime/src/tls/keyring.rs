@@ -47,14 +47,14 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
 
 /// The requirements on our certificate, beyond that it matches its key and has not expired.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Demands {
+pub struct CertificateRequirements {
     /// Host names and addresses at which others reach the server that presents it.
     pub hosts: Vec<String>,
     /// Whether it must be that of a node, signed by one of the CAs that are trusted.
     pub is_node: bool,
 }
 
-impl Demands {
+impl CertificateRequirements {
     fn are_of_server(&self) -> bool {
         self.is_node || !self.hosts.is_empty()
     }
@@ -91,7 +91,7 @@ pub(super) struct TlsMaterial {
 /// use.
 pub struct Keyring {
     files: Files,
-    requirements: Demands,
+    requirements: CertificateRequirements,
     nodes: NodeNames,
     material: Mutex<Arc<TlsMaterial>>,
     changes: Mutex<FileChanges>,
@@ -120,7 +120,7 @@ impl Keyring {
     ///
     /// # Errors
     /// [`Error`] names the file and its problem.
-    pub fn load(files: Files, requirements: Demands) -> Result<Arc<Self>, Error> {
+    pub fn load(files: Files, requirements: CertificateRequirements) -> Result<Arc<Self>, Error> {
         Self::load_for(files, requirements, NodeNames::default())
     }
 
@@ -130,7 +130,7 @@ impl Keyring {
     /// As [`Keyring::load`].
     pub fn load_for(
         files: Files,
-        requirements: Demands,
+        requirements: CertificateRequirements,
         nodes: NodeNames,
     ) -> Result<Arc<Self>, Error> {
         let found = stamps(&files);
@@ -231,7 +231,7 @@ impl Keyring {
     ///
     /// # Errors
     /// [`Error`] explains why they refuse it, and leaves out the name of the file.
-    pub fn judge_as_client(&self) -> Result<(), Error> {
+    pub fn verify_as_client(&self) -> Result<(), Error> {
         let material = self.material();
         let chain = material.key.as_ref().and_then(|key| key.cert.split_first());
         let Some((own, others)) = chain else { return Ok(()) };
@@ -324,7 +324,7 @@ impl<T> CachedConfig<T> {
 
 fn read_all(
     files: &Files,
-    requirements: &Demands,
+    requirements: &CertificateRequirements,
     nodes: &NodeNames,
 ) -> Result<TlsMaterial, Error> {
     let Some(ca) = &files.ca else {
@@ -385,7 +385,7 @@ fn read_all(
 /// Reads our certificate and its key; returns them with the end of their validity.
 fn own(
     [certificate, key]: [&PathBuf; 2],
-    (requirements, nodes): (&Demands, &NodeNames),
+    (requirements, nodes): (&CertificateRequirements, &NodeNames),
     verifier: &Verifier,
 ) -> Result<(Arc<CertifiedKey>, u64), Error> {
     let command = requirements.command();

@@ -45,7 +45,7 @@ use rustls::version::{TLS12, TLS13};
 
 pub use certificate::{Certificate, date};
 pub use client::{ClientNet, ClientTls, Servers};
-pub use keyring::{Demands, Keyring};
+pub use keyring::{CertificateRequirements, Keyring};
 pub use nodes::{NODE_URI, NodeNames};
 pub use revocation::check_lists;
 pub use server::{ClientAuth, PortRules, ServerNet, ServerTls};

@@ -8,8 +8,8 @@ use std::time::Duration;
 use holdfast_runtime::net::{Net, RealNet};
 use holdfast_runtime::timeout;
 use holdfast_runtime::tls::{
-    ClientAuth, ClientNet, ClientTls, Demands, Files, Keyring, PortRules, Protocol, ServerNet,
-    ServerTls,
+    CertificateRequirements, ClientAuth, ClientNet, ClientTls, Files, Keyring, PortRules, Protocol,
+    ServerNet, ServerTls,
 };
 use tokio::io::AsyncReadExt;
 
@@ -82,7 +82,7 @@ fn files(openssl: &Openssl, name: &str) -> Files {
 }
 
 fn load_node(files: Files) -> Result<Arc<Keyring>, String> {
-    let demands = Demands { hosts: vec!["127.0.0.1".to_owned()], is_node: true };
+    let demands = CertificateRequirements { hosts: vec!["127.0.0.1".to_owned()], is_node: true };
     Keyring::load(files, demands).map_err(|error| error.to_string())
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use holdfast_runtime::tls::{Demands, Files, Keyring};
+use holdfast_runtime::tls::{CertificateRequirements, Files, Keyring};
 use tempfile::TempDir;
 
 use crate::authority::{Authority, Subject, pem, write};
@@ -34,12 +34,12 @@ impl Folder {
     fn load(&self) -> Result<Arc<Keyring>, String> {
         let revoked = Some(self.0.path().join("revoked"));
         let files = Files { revoked, ..Files::of_node(self.0.path()) };
-        Keyring::load(files, Demands::default()).map_err(|error| error.to_string())
+        Keyring::load(files, CertificateRequirements::default()).map_err(|error| error.to_string())
     }
 
     /// Returns why the client is refused; empty if it is accepted.
     fn refusal(&self) -> String {
-        let verified = self.load().unwrap().judge_as_client();
+        let verified = self.load().unwrap().verify_as_client();
         verified.err().map(|error| error.to_string()).unwrap_or_default()
     }
 }
@@ -83,7 +83,7 @@ fn a_file_with_unreadable_content_is_refused_and_the_previous_lists_stay_in_use(
         assert!(problem.contains("revoked "), "{what}: {problem}");
         assert!(keyring.refresh().and_then(|_| keyring.refresh()).is_err(), "{what}");
         assert_eq!(keyring.bad_files(), 1, "{what}");
-        assert_eq!(keyring.judge_as_client().unwrap_err().to_string(), "is revoked", "{what}");
+        assert_eq!(keyring.verify_as_client().unwrap_err().to_string(), "is revoked", "{what}");
     }
 }
 

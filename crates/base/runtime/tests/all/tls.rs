@@ -11,8 +11,8 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use holdfast_runtime::net::{self, BoxFuture, Ends, Listener, Net, Stream};
 use holdfast_runtime::tls::{
-    ClientAuth, ClientNet, ClientTls, Demands, Files, Keyring, NodeNames, PortRules, Protocol,
-    ServerNet, ServerTls, Servers,
+    CertificateRequirements, ClientAuth, ClientNet, ClientTls, Files, Keyring, NodeNames,
+    PortRules, Protocol, ServerNet, ServerTls, Servers,
 };
 use holdfast_runtime::{spawn, timeout, yield_now};
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, date_time_ymd};
@@ -66,7 +66,7 @@ impl World {
     fn keyring(&self, subject: &Subject<'_>) -> Arc<Keyring> {
         let files = Files::of_node(&self.authority.fill(&self.path(subject.user), subject));
         let hosts = subject.hosts.iter().map(|host| (*host).to_owned()).collect();
-        Keyring::load(files, Demands { hosts, is_node: subject.is_node }).unwrap()
+        Keyring::load(files, CertificateRequirements { hosts, is_node: subject.is_node }).unwrap()
     }
 
     /// Opens `port` as the node.
@@ -181,7 +181,7 @@ fn foreign(world: &World, host: &str) -> Files {
 async fn nodes_can_have_other_names_and_connect_to_nothing_else() {
     let world = World::new();
     let load = |host: &str, allowed: &str, is_node: bool| {
-        let demands = Demands { hosts: vec![host.to_owned()], is_node };
+        let demands = CertificateRequirements { hosts: vec![host.to_owned()], is_node };
         let nodes = NodeNames::new(&[allowed.to_owned()]).unwrap();
         Keyring::load_for(foreign(&world, host), demands, nodes)
     };
@@ -435,7 +435,7 @@ async fn open_with_list(world: &World, list: &Path) -> Arc<Keyring> {
     write(list, "");
     let folder = world.authority.fill(&world.path("node"), &Subject { serial: 2, ..NODE });
     let files = Files { revoked: Some(list.to_owned()), ..Files::of_node(&folder) };
-    let demands = Demands { hosts: vec!["db-1".to_owned()], is_node: true };
+    let demands = CertificateRequirements { hosts: vec!["db-1".to_owned()], is_node: true };
     let keyring = Keyring::load(files, demands).unwrap();
     let tls = ServerTls::new(&keyring, rules(ClientAuth::Required));
     serve(&ServerNet::new(world.net.clone(), tls), 1).await;
@@ -616,12 +616,12 @@ type Change<'a> = &'a dyn Fn(&Path);
 #[test]
 fn files_that_cannot_be_used_are_named_with_their_problem_and_the_way_to_good_ones() {
     let world = World::new();
-    let load = |change: Change<'_>, demands: &Demands| {
+    let load = |change: Change<'_>, demands: &CertificateRequirements| {
         let folder = world.authority.fill(&world.path("node"), &NODE);
         change(&folder);
         Keyring::load(Files::of_node(&folder), demands.clone()).map(drop)
     };
-    let node = Demands { hosts: vec!["db-1".to_owned()], is_node: true };
+    let node = CertificateRequirements { hosts: vec!["db-1".to_owned()], is_node: true };
     assert_eq!(load(&|_| (), &node), Ok(()));
     let sign = |folder: &Path, subject: &Subject<'_>| {
         world.authority.fill(folder, subject);
@@ -677,7 +677,7 @@ fn a_certificate_that_others_would_refuse_is_not_used() {
         let [certificate, key] = world.authority.sign_changed(&NODE, change);
         write(&folder.join("node.crt"), &certificate);
         write(&folder.join("node.key"), &key);
-        let demands = Demands { hosts: vec!["db-1".to_owned()], is_node: true };
+        let demands = CertificateRequirements { hosts: vec!["db-1".to_owned()], is_node: true };
         Keyring::load(Files::of_node(&folder), demands).map(drop)
     };
     assert_eq!(load(|_| ()), Ok(()));

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use holdfast_kv::command::{LockAcquire, LockKeepAlive, LockRelease};
-use holdfast_kv::{LockOutcome, LockStanding, LockState, Outcome, Refusal};
+use holdfast_kv::{LockOutcome, LockOwnerStatus, LockState, Outcome, Refusal};
 use holdfast_model::Revision;
 
 use super::Holders;
@@ -132,9 +132,9 @@ impl Model {
         let state = lock.state();
         let position = lock.position(owner);
         let standing = match position {
-            None => LockStanding::Absent,
-            Some(0) => LockStanding::Held { token: state.token },
-            Some(position) => LockStanding::Waiting { ahead: position as u64 - 1 },
+            None => LockOwnerStatus::Absent,
+            Some(0) => LockOwnerStatus::Held { token: state.token },
+            Some(position) => LockOwnerStatus::Waiting { ahead: position as u64 - 1 },
         };
         let expires_at_ms = position.map_or(0, |position| lock.0[position].expires_at_ms);
         Outcome::Lock(LockOutcome { standing, expires_at_ms, changed, state })

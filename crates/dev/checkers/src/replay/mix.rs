@@ -14,7 +14,7 @@ use holdfast_kv::command::{
     Compact, Condition, Delete, Increment, LeaseGrant, LeaseRevoke, LockAcquire, LockKeepAlive,
     LockRelease, Put, SessionClose, SessionOpen,
 };
-use holdfast_kv::{Command, LockStanding, Operation, Outcome};
+use holdfast_kv::{Command, LockOwnerStatus, Operation, Outcome};
 use holdfast_model::{ClientId, LeaseId, position};
 
 /// The names of the locks.
@@ -248,7 +248,7 @@ impl Mix {
         self.revision = self.revision.max(revision);
         self.has_session |= matches!(outcomes, [Outcome::Session { .. }]);
         if let [Outcome::Lock(lock)] = outcomes
-            && let LockStanding::Held { token } = lock.standing
+            && let LockOwnerStatus::Held { token } = lock.standing
             && let Some(Operation::LockAcquire(acquire)) = &command.items[0].operation
             && self.tokens.last().is_none_or(|last| last.token != token.0)
         {

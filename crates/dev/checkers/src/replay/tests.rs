@@ -4,7 +4,7 @@ use holdfast_kv::command::{
     Compact, Expire, Increment, LeaseGrant, LockAcquire, LockRelease, Put, SessionClose,
     SessionOpen,
 };
-use holdfast_kv::{LockStanding, Mutation, Operation, Refusal};
+use holdfast_kv::{LockOwnerStatus, Mutation, Operation, Refusal};
 use holdfast_model::{ClientId, Revision};
 
 use super::*;
@@ -227,7 +227,7 @@ fn model_skips_expired_waiters_and_ignores_stale_tokens() {
     model.execute(&acquire("y", 1_000));
     model.clock_ms = 2_000;
     let [Outcome::Lock(lock)] = &model.execute(&acquire("x", 2_000))[..] else { panic!("a lock") };
-    assert_eq!(lock.standing, LockStanding::Held { token: Revision(3) });
+    assert_eq!(lock.standing, LockOwnerStatus::Held { token: Revision(3) });
     let release = LockRelease { name: KEY, owner: "x".into(), token: 2, queue_only: false };
     model.execute(&Command::single(release));
     assert_eq!(model.lock_state(&KEY), lock.state);

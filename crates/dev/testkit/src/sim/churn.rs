@@ -16,7 +16,7 @@ use holdfast_client::{Client, Error, KeyspaceOptions};
 use holdfast_env::Clock;
 use holdfast_env::sim::Random;
 use holdfast_gateway::api::{
-    Call, Get, Lock, LockAcquire, LockName, ReadLevel, ReadOptions, Write,
+    CallContext, Get, Lock, LockAcquire, LockName, ReadLevel, ReadOptions, Write,
 };
 use holdfast_gateway::auth::Identity;
 use holdfast_kv::command::Put;
@@ -124,7 +124,7 @@ pub(super) async fn visit(process: &Process, clock: &dyn Clock, names: &Names, l
         let deadline = Deadline::after(VISIT.1);
         // A request that is forwarded to an unreachable node takes until its deadline.
         let direct = number % 5 != 0;
-        let context = Call { identity: Identity::system(), deadline, direct };
+        let context = CallContext { identity: Identity::system(), deadline, direct };
         let keyspace = REUSED.to_owned();
         let key = format!("visit/{}", number % 8).into();
         let header = match what {

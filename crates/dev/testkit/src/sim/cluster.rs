@@ -22,7 +22,7 @@ use holdfast_env::Disk;
 use holdfast_env::buggify::{self, Installed};
 use holdfast_env::sim::{Random, SimClock, SimDisk, SimEntropy, SimTime};
 use holdfast_node::Node;
-use holdfast_replica::Hosted;
+use holdfast_replica::HostedReplica;
 use holdfast_replica::promises::Observing;
 
 use super::brakes::Brakes;
@@ -228,7 +228,7 @@ impl Cluster {
     }
 
     /// Returns the first replica of `keyspace` on a machine.
-    pub fn replica(&self, machine: usize, keyspace: &str) -> Option<Arc<Hosted>> {
+    pub fn replica(&self, machine: usize, keyspace: &str) -> Option<Arc<HostedReplica>> {
         let hosted = self.node(machine)?.registry().hosted();
         hosted.values().find(|hosted| hosted.descriptor.keyspace == keyspace).cloned()
     }
@@ -782,7 +782,7 @@ impl Cluster {
                         let replica = replica.0;
                         states.push(StateHash { range, replica, index, hash });
                     }
-                    Err(holdfast_kv::Error::Unsettled) => {}
+                    Err(holdfast_kv::Error::ConcurrentChange) => {}
                     Err(_) if is_suspect(machine) || self.disk(machine).is_cut() => {}
                     Err(error) => {
                         let text = format!("{range} of n{} cannot be read: {error}", machine + 1);

@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use holdfast_checkers::commits::{Commits, IndexRead};
 use holdfast_env::Clock;
-use holdfast_replica::{Hosted, ReadLevel, ReadRequest, Timings};
+use holdfast_replica::{HostedReplica, ReadLevel, ReadRequest, Timings};
 use holdfast_runtime::{Deadline, sleep};
 use parking_lot::Mutex;
 
@@ -88,7 +88,7 @@ impl Laggards {
             return;
         }
         let all = process.node.registry().hosted();
-        let has_peers = |hosted: &&Arc<Hosted>| {
+        let has_peers = |hosted: &&Arc<HostedReplica>| {
             hosted.leads() && hosted.replica.membership().voters.iter().any(|set| set.len() > 1)
         };
         let reads = all.values().filter(has_peers).map(|hosted| async move {
@@ -130,7 +130,13 @@ impl Laggards {
         }
     }
 
-    async fn read(&self, process: &Process, hosted: &Hosted, level: ReadLevel, call: Duration) {
+    async fn read(
+        &self,
+        process: &Process,
+        hosted: &HostedReplica,
+        level: ReadLevel,
+        call: Duration,
+    ) {
         let max_staleness = (level == ReadLevel::Follower).then_some(STALENESS_MAX);
         let request = ReadRequest {
             max_staleness,

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join};
 use holdfast_env::Clock;
 use holdfast_env::sim::Random;
-use holdfast_gateway::api::{Call, Get, ReadLevel, ReadOptions, Staleness, Write};
+use holdfast_gateway::api::{CallContext, Get, ReadLevel, ReadOptions, Staleness, Write};
 use holdfast_gateway::auth::Identity;
 use holdfast_kv::Operation;
 use holdfast_kv::command::Put;
@@ -448,8 +448,8 @@ fn sleeps(cluster: &Cluster) -> bool {
     })
 }
 
-fn call() -> Call {
-    Call { identity: Identity::system(), deadline: Deadline::after(CALL_MAX), direct: true }
+fn call() -> CallContext {
+    CallContext { identity: Identity::system(), deadline: Deadline::after(CALL_MAX), direct: true }
 }
 
 fn is_leading(node: &Node) -> bool {

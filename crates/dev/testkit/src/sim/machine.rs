@@ -9,12 +9,12 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use holdfast_env::sim::{SimClock, SimDisk, SimEntropy, SimTime};
 use holdfast_env::{Ballast, Disk};
-use holdfast_gateway::api::Call;
+use holdfast_gateway::api::CallContext;
 use holdfast_gateway::auth::Identity;
 use holdfast_node::config::{Config, Sources};
 use holdfast_node::registry::Environment;
 use holdfast_node::versions::NEWEST;
-use holdfast_node::{Encryption, Node, World};
+use holdfast_node::{Encryption, Node, Platform};
 use holdfast_runtime::{Deadline, Handle, Workers};
 use holdfast_wire::v1::TransferLeaderRequest;
 use parking_lot::Mutex;
@@ -127,7 +127,7 @@ pub(super) struct Machine {
 }
 
 fn empty_disk(options: &Options) -> SimDisk {
-    if options.copies_on_write { SimDisk::copying() } else { SimDisk::new() }
+    if options.copies_on_write { SimDisk::copy_on_write() } else { SimDisk::new() }
 }
 
 impl Machine {
@@ -339,7 +339,7 @@ impl Machine {
         let entropy =
             Arc::new(SimEntropy::new(self.seed.wrapping_mul(1_000_003).wrapping_add(boot)));
         let etcd = || holdfast_etcd::adapter(&holdfast_etcd::Options::default());
-        let world = World {
+        let world = Platform {
             workers: self.workers(&entropy, &disk),
             environment: Environment {
                 disk: self.disk_of_node(&disk),
@@ -415,7 +415,7 @@ impl Machine {
             let status = node.status();
             let led = status.replicas.iter().find(|replica| replica.role == "leader");
             let Some(range_id) = led.map(|replica| replica.range_id) else { continue };
-            let call = Call {
+            let call = CallContext {
                 identity: Identity::system(),
                 deadline: Deadline::after(TRANSFER_MAX),
                 direct: true,

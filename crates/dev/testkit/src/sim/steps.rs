@@ -14,7 +14,7 @@ use std::time::Duration;
 use holdfast_client::{Client, Error};
 use holdfast_env::sim::Random;
 use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
-use holdfast_replica::{Hosted, MembershipInfo};
+use holdfast_replica::{HostedReplica, MembershipInfo};
 use holdfast_runtime::sleep;
 
 use super::cluster::{Cluster, LinkState, Violation};
@@ -356,7 +356,7 @@ fn position(members: &MembershipInfo) -> Option<(u64, LogIndex)> {
 }
 
 /// Returns the replicas of all nodes that run, with their machines.
-fn replicas(cluster: &Cluster) -> impl Iterator<Item = (usize, Arc<Hosted>)> {
+fn replicas(cluster: &Cluster) -> impl Iterator<Item = (usize, Arc<HostedReplica>)> {
     let nodes = (0..NODES).filter_map(|machine| Some((machine, cluster.node(machine)?)));
     nodes.flat_map(|(machine, node)| {
         let hosted = node.registry().hosted();

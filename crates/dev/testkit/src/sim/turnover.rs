@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use holdfast_env::sim::Random;
-use holdfast_gateway::api::Call;
+use holdfast_gateway::api::CallContext;
 use holdfast_gateway::auth::Identity;
 use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
 use holdfast_replica::MembershipInfo;
@@ -456,7 +456,7 @@ async fn operate(process: Process, orders: Arc<Mutex<Orders>>, trace: Trace) {
         let pending = orders.lock().pending();
         for node_id in pending {
             let deadline = Deadline::after(ORDER_MAX);
-            let call = Call { identity: Identity::system(), deadline, direct: false };
+            let call = CallContext { identity: Identity::system(), deadline, direct: false };
             let Ok(moves) = gateway.moves(&call) else { break };
             let Some(node) = moves.nodes.iter().find(|node| node.node_id == node_id) else {
                 continue;

@@ -12,7 +12,7 @@ use holdfast_backup::catalog::Catalog;
 use holdfast_backup::create::{Created, Job};
 use holdfast_backup::format::Scope;
 use holdfast_backup::restore::{self, Selection};
-use holdfast_backup::store::{Listing, MemoryStore, Store, StoreError, Stored};
+use holdfast_backup::store::{Listing, MemoryStore, Store, StoreError, StoreFuture};
 use holdfast_client::{Client, History, Splits};
 use holdfast_runtime::sleep;
 use holdfast_testkit::check::CUT_PROCESS;
@@ -53,22 +53,22 @@ impl Store for Disk {
         self.objects.location()
     }
 
-    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Stored<'a, ()> {
+    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> StoreFuture<'a, ()> {
         if self.is_full.load(Ordering::Relaxed) {
             return Box::pin(async move { Err(StoreError::Full { object: name.into() }) });
         }
         self.objects.put(name, content)
     }
 
-    fn get<'a>(&'a self, name: &'a str, range: Range<u64>) -> Stored<'a, Bytes> {
+    fn get<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
         self.objects.get(name, range)
     }
 
-    fn list<'a>(&'a self, directory: &'a str) -> Stored<'a, Listing> {
+    fn list<'a>(&'a self, directory: &'a str) -> StoreFuture<'a, Listing> {
         self.objects.list(directory)
     }
 
-    fn delete<'a>(&'a self, name: &'a str) -> Stored<'a, ()> {
+    fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()> {
         self.objects.delete(name)
     }
 }

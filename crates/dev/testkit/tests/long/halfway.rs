@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use holdfast_client::{Error, KeyspaceOptions, Splits};
-use holdfast_replica::{Hosted, MembershipInfo};
+use holdfast_replica::{HostedReplica, MembershipInfo};
 use holdfast_runtime::sleep;
 use holdfast_testkit::sim::{Cluster, Options, Violation};
 
@@ -57,7 +57,7 @@ impl Halfway {
     fn of(cluster: &Cluster) -> Option<Self> {
         let (leader, members) = led(cluster).filter(|(_, members)| members.is_joint())?;
         // The leader and another former voter are a majority of them, so the entry is not lost.
-        let has_entry = |hosted: Arc<Hosted>| {
+        let has_entry = |hosted: Arc<HostedReplica>| {
             members.voters[0].contains(&hosted.group.replica)
                 && hosted.replica.membership().position == members.position
         };

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, join, join_all};
 use holdfast_client::Client;
-use holdfast_gateway::api::{ApiError, Call, Get, Scan, Watch, WatchItem, Write};
+use holdfast_gateway::api::{ApiError, CallContext, Get, Scan, Watch, WatchItem, Write};
 use holdfast_gateway::auth::Identity;
 use holdfast_kv::Operation;
 use holdfast_kv::command::Put;
@@ -75,8 +75,8 @@ impl Fault {
 /// The work that the nodes and clients have finished since the fault began.
 type Done = Arc<Mutex<BTreeSet<String>>>;
 
-fn call(time: Duration) -> Call {
-    Call { identity: Identity::system(), deadline: Deadline::after(time), direct: false }
+fn call(time: Duration) -> CallContext {
+    CallContext { identity: Identity::system(), deadline: Deadline::after(time), direct: false }
 }
 
 fn keys(prefix: &str) -> impl Iterator<Item = Bytes> {

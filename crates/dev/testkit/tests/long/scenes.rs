@@ -8,14 +8,16 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use holdfast_client::{History, KeyspaceOptions};
-use holdfast_gateway::api::{ApiError, Call, Get, Items, ReadLevel, ReadOptions, Watch, WatchItem};
+use holdfast_gateway::api::{
+    ApiError, ApiStream, CallContext, Get, ReadLevel, ReadOptions, Watch, WatchItem,
+};
 use holdfast_gateway::auth::Identity;
 use holdfast_kv::command::APPLY_VERSION;
 use holdfast_lsm::{Batch, Family};
 use holdfast_model::{NodeId, RangeId, Revision};
 use holdfast_node::Node;
 use holdfast_node::versions::{NEWEST, OLDEST};
-use holdfast_replica::{Hosted, Replica, ReplicationState};
+use holdfast_replica::{HostedReplica, Replica, ReplicationState};
 use holdfast_runtime::{Deadline, net, sleep};
 use holdfast_testkit::sim::{
     Cluster, Companion, KEYSPACE, LinkState, MachineState, Options, Process, Violation,
@@ -76,7 +78,7 @@ struct Answers {
 async fn ask(Process { node, .. }: Process, told: Arc<Mutex<Answers>>) {
     loop {
         let deadline = Deadline::after(CALL_MAX);
-        let call = Call { identity: Identity::system(), deadline, direct: false };
+        let call = CallContext { identity: Identity::system(), deadline, direct: false };
         let map = node.gateway().map(&call);
         told.lock().lacking += u32::from(map.is_ok_and(|map| map.keyspace(LATE).is_err()));
         let get = Get { keyspace: LATE.into(), key: "k".into(), ..Get::default() };
@@ -211,7 +213,7 @@ type Finalized = Arc<Mutex<Vec<Result<u32, String>>>>;
 async fn finalize(Process { node, .. }: Process, answers: Finalized) {
     loop {
         let deadline = Deadline::after(CALL_MAX);
-        let call = Call { identity: Identity::system(), deadline, direct: false };
+        let call = CallContext { identity: Identity::system(), deadline, direct: false };
         let request = FinalizeUpgradeRequest::default();
         let answer = node.gateway().change(&call, request).await;
         let answer = answer.map(|answer| answer.cluster_version);
@@ -389,9 +391,9 @@ struct Alone {
     confirmed: Option<Result<NodeId, ApiError>>,
 }
 
-fn patient() -> Call {
+fn patient() -> CallContext {
     let deadline = Deadline::after(PATIENCE);
-    Call { identity: Identity::system(), deadline, direct: false }
+    CallContext { identity: Identity::system(), deadline, direct: false }
 }
 
 /// Reads through `node`; returns the node whose replica answered.
@@ -513,7 +515,7 @@ struct Followed {
 }
 
 /// Begins a watch of a keyspace through a node; `from` 0: from now on.
-fn begin_watch(node: &Node, keyspace: &str, from: Revision) -> Items<WatchItem> {
+fn begin_watch(node: &Node, keyspace: &str, from: Revision) -> ApiStream<WatchItem> {
     let keyspace = keyspace.into();
     let prefix = true;
     let needs_leader = true;
@@ -522,7 +524,7 @@ fn begin_watch(node: &Node, keyspace: &str, from: Revision) -> Items<WatchItem> 
 }
 
 /// Takes the answers of a watch until it ends.
-async fn take(mut items: Items<WatchItem>, told: &Mutex<Followed>) {
+async fn take(mut items: ApiStream<WatchItem>, told: &Mutex<Followed>) {
     while let Some(Ok(item)) = items.next().await {
         let mut told = told.lock();
         match item {
@@ -887,7 +889,7 @@ fn a_watch_that_was_open_before_a_disk_hung_does_not_wait_for_history_on_it() {
 type Checked = Arc<Mutex<Vec<v1::CheckResult>>>;
 
 /// Returns a node's replica of the keyspace's only range.
-pub fn hosted(node: &Node) -> Option<Arc<Hosted>> {
+pub fn hosted(node: &Node) -> Option<Arc<HostedReplica>> {
     let hosted = node.registry().hosted();
     hosted.values().find(|hosted| hosted.descriptor.keyspace == KEYSPACE).cloned()
 }

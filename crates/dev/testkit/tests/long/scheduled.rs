@@ -335,7 +335,7 @@ fn a_node_whose_disk_hangs_gives_up_its_ranges_although_the_other_disks_are_almo
         let _writes = write(cluster);
         (0..3).for_each(|machine| cluster.leave_space(machine, 600 << 20));
         let is_scarce = |c: &Cluster, machine| {
-            c.node(machine).is_some_and(|node| node.registry().room() == Room::Scarce)
+            c.node(machine).is_some_and(|node| node.registry().space_level() == Room::Scarce)
         };
         cluster.run_until("all notice it", HEALING_MAX, |c| (0..3).all(|m| is_scarce(c, m)))?;
         // Until the nodes have told each other.
@@ -390,7 +390,7 @@ fn files_of_a_dropped_keyspace_that_could_not_be_removed_go_later_though_nothing
         let disk = cluster.disk(2);
         let directories = || disk.list(Path::new("/data/ranges")).map_or(0, |all| all.len());
         let before = directories();
-        let fault = Fault::new(Operation::Remove, Effect::Eio).on(holdfast_lsm::is_remains);
+        let fault = Fault::new(Operation::Remove, Effect::Eio).on(holdfast_lsm::is_abandoned_dir);
         let fault = disk.inject(fault.forever());
         done(
             cluster,
@@ -412,7 +412,7 @@ fn files_of_a_dropped_keyspace_that_could_not_be_removed_go_later_though_nothing
 fn start_without_descriptors(cluster: &mut Cluster) -> Result<FaultId, Violation> {
     cluster.kill(2);
     // Every replica begins with this file.
-    let fault = Fault::new(Operation::Look, Effect::Emfile).forever();
+    let fault = Fault::new(Operation::Metadata, Effect::Emfile).forever();
     let fault = cluster.disk(2).inject(fault.on(|path| path.ends_with("CURRENT")));
     cluster.start(2);
     let shortage = "not enough disk space, inodes or file descriptors";

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use holdfast_client::Error;
 use holdfast_node::versions::NEWEST;
-use holdfast_replica::Hosted;
+use holdfast_replica::HostedReplica;
 use holdfast_testkit::sim::{Cluster, Options, Violation};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -44,7 +44,7 @@ fn create(cluster: &mut Cluster, name: &'static str, replicas: u32) -> Result<()
     cluster.run_for(Duration::from_secs(2))
 }
 
-fn flush(cluster: &Cluster, machine: usize, keyspace: &str) -> Arc<Hosted> {
+fn flush(cluster: &Cluster, machine: usize, keyspace: &str) -> Arc<HostedReplica> {
     let hosted = cluster.replica(machine, keyspace).expect("the machine has a replica");
     hosted.engine.seal();
     while let Some(job) = hosted.engine.next_job() {
@@ -54,7 +54,7 @@ fn flush(cluster: &Cluster, machine: usize, keyspace: &str) -> Arc<Hosted> {
 }
 
 /// Flushes a replica, and makes a sector in the middle of the value `cold` unreadable.
-fn spoil(cluster: &Cluster, machine: usize, keyspace: &str) -> Arc<Hosted> {
+fn spoil(cluster: &Cluster, machine: usize, keyspace: &str) -> Arc<HostedReplica> {
     let hosted = flush(cluster, machine, keyspace);
     let disk = cluster.disk(machine);
     let files = disk.files(&hosted.replica.options().dir).expect("the disk works").into_iter();
@@ -66,13 +66,13 @@ fn spoil(cluster: &Cluster, machine: usize, keyspace: &str) -> Arc<Hosted> {
 }
 
 /// Whether `hosted` is no longer the replica of its keyspace on `machine`, but another one is.
-fn is_replaced(cluster: &Cluster, machine: usize, hosted: &Hosted) -> bool {
+fn is_replaced(cluster: &Cluster, machine: usize, hosted: &HostedReplica) -> bool {
     let now = cluster.replica(machine, &hosted.descriptor.keyspace);
     now.is_some_and(|now| now.group != hosted.group && now.replica.is_led())
 }
 
 /// Runs until the background check has read all files of `hosted` twice, or it has failed.
-fn scrub(cluster: &mut Cluster, hosted: &Hosted) -> Result<(), Violation> {
+fn scrub(cluster: &mut Cluster, hosted: &HostedReplica) -> Result<(), Violation> {
     let before = hosted.engine.stats().scrub_rounds;
     cluster.run_until("its files are checked", PATIENCE, |_| {
         hosted.engine.stats().scrub_rounds > before + 2 || hosted.replica.failure().is_some()

@@ -9,7 +9,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use holdfast_client::Error;
 use holdfast_env::sim::{Effect, Fault, Operation};
-use holdfast_gateway::api::{Call, Watch, WatchItem};
+use holdfast_gateway::api::{CallContext, Watch, WatchItem};
 use holdfast_gateway::auth::Identity;
 use holdfast_model::NodeId;
 use holdfast_runtime::{Deadline, sleep};
@@ -103,8 +103,8 @@ fn a_replica_whose_log_stands_still_on_a_full_disk_is_replaced() {
     });
 }
 
-/// Makes the flushes of a leader fail with `fault` for a while, on disks that all have `room`.
-fn fail_flushes(cluster: &mut Cluster, fault: Fault, room: Room) -> Result<(), Violation> {
+/// Makes the flushes of a leader fail with `fault` for a while, on disks that all have `space_level`.
+fn fail_flushes(cluster: &mut Cluster, fault: Fault, space_level: Room) -> Result<(), Violation> {
     let followers = followers(cluster)?;
     let leader = (0..cluster.nodes()).find(|one| !followers.contains(one)).expect("one leads");
     let is_on = Arc::new(Mutex::new(true));
@@ -118,7 +118,7 @@ fn fail_flushes(cluster: &mut Cluster, fault: Fault, room: Room) -> Result<(), V
     let leads = || node.registry().hosted().values().any(|hosted| hosted.leads());
     cluster.run_until("it leads no range", Duration::from_secs(10), |_| !leads())?;
     // Scarce room would release the history that incremental backups need.
-    assert_eq!(node.registry().room(), room);
+    assert_eq!(node.registry().space_level(), space_level);
     assert!(node.status().warnings.iter().any(|warning| warning.starts_with("flushes")));
     cluster.disk(leader).remove_fault(fault);
     cluster.run_for(Duration::from_secs(25))?;
@@ -185,7 +185,7 @@ async fn watch(Process { node, .. }: Process, delivered: Delivered) {
         sleep(Duration::from_millis(100)).await;
     }
     let deadline = Deadline::after(PATIENCE);
-    let call = Call { identity: Identity::system(), deadline, direct: false };
+    let call = CallContext { identity: Identity::system(), deadline, direct: false };
     let keyspace = KEYSPACE.into();
     let request = Watch { keyspace, prefix: true, needs_leader: true, ..Watch::default() };
     let mut items = node.gateway().watch(&call, request);

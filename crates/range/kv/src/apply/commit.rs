@@ -46,13 +46,16 @@ use super::{Applier, OpError, OpResult};
 use crate::audit::{self, Step};
 use crate::claims::KeyClaim;
 use crate::command::{
-    Decide, DryRun, Finish, Forget, Increment, Operation, Prepare, Put, Replay, Resolve, Share,
-    SpanPoint, TRANSACTIONS_APPLY_VERSION, Txn, TxnOperation, Vote,
+    Decide, DryRun, Finish, Forget, Increment, Operation, Prepare, Put, RangeReadPoint, Replay,
+    Resolve, TRANSACTIONS_APPLY_VERSION, Txn, TxnOperation, TxnShare, Vote,
 };
 use crate::hash::{hash_bytes, hash_u64};
 use crate::records::{DECISION, PART, attempt_key, decode_record, encode_record};
 use crate::write_buffer::Visit;
-use crate::{Across, Claims, Decision, Outcome, Refusal, Result, TxnOutcome, TxnPart, TxnResult};
+use crate::{
+    Claims, CrossRangeDetails, Decision, Outcome, PreparedPart, Refusal, Result, TxnOutcome,
+    TxnResult,
+};
 
 /// The changes of parts and decisions by one `apply` call.
 #[derive(Clone, Copy, Default)]
@@ -105,7 +108,7 @@ impl Applier<'_> {
 
     /// Whether a part has read `key` before its expiry at `due_ms`, and so keeps it from expiring.
     pub(super) fn is_expiry_blocked(&self, key: &Bytes, due_ms: u64) -> bool {
-        let preserves = |part: &TxnPart| part.clock_ms < due_ms && part.claims.preserves(key);
+        let preserves = |part: &PreparedPart| part.clock_ms < due_ms && part.claims.preserves(key);
         // `defect!` is true only if a test enables a seeded bug, in which a claimed key expires
         // anyway.
         self.transactions.parts.iter().any(preserves) && !defect!(CLAIMED_KEY_EXPIRES)
@@ -121,7 +124,7 @@ impl Applier<'_> {
         }
         if self.transactions.parts.contains(attempt.id) {
             // The attempt is already prepared here.
-            return Err(Refusal::Claimed { by: attempt.id, gives_way: true }.into());
+            return Err(Refusal::Claimed { by: attempt.id, must_abort: true }.into());
         }
         let mut claims = self.claims_on_keys(&share.txn)?;
         if let Some(refusal) = self.transactions.parts.refusal_of(&claims, Some(attempt)) {
@@ -133,7 +136,7 @@ impl Applier<'_> {
         let (success, on_success) = self.dry_run_branch(&share, true, &mut claims)?;
         share.txn.compares.clear();
         let (clock_ms, result_hashes) = (self.buffer.clock_ms, vec![on_failure, on_success]);
-        let part = TxnPart { attempt, home, clock_ms, share, claims, result_hashes };
+        let part = PreparedPart { attempt, home, clock_ms, share, claims, result_hashes };
         self.check_part(&part)?;
         // Delete expired versions now. `Replay` relies on the next version of a written key being
         // the transaction's own.
@@ -156,7 +159,7 @@ impl Applier<'_> {
         Ok(Outcome::Voted(Box::new(Vote { holds, success, failure, base })))
     }
 
-    fn check_share(&self, share: &Share) -> OpResult<()> {
+    fn check_share(&self, share: &TxnShare) -> OpResult<()> {
         self.require_config()?;
         if self.span_overlap_of_share(share).has_foreign {
             return Err(self.wrong_span().into());
@@ -191,7 +194,7 @@ impl Applier<'_> {
     /// results.
     fn dry_run_branch(
         &mut self,
-        share: &Share,
+        share: &TxnShare,
         succeeded: bool,
         claims: &mut Claims,
     ) -> Result<(DryRun, u64)> {
@@ -206,7 +209,7 @@ impl Applier<'_> {
     }
 
     /// Refuses a part that cannot be stored now.
-    fn check_part(&self, part: &TxnPart) -> OpResult<()> {
+    fn check_part(&self, part: &PreparedPart) -> OpResult<()> {
         let parts = &self.transactions.parts;
         // The dry runs have added claims only if they have read an interval.
         if !part.claims.intervals.is_empty()
@@ -217,7 +220,7 @@ impl Applier<'_> {
         for id in part.claims.leases.keys() {
             // Otherwise overlapping parts could keep an overdue lease alive indefinitely.
             if self.lease(LeaseId(*id))?.is_some_and(|it| it.expires_at_ms <= part.clock_ms) {
-                return Err(Refusal::Claimed { by: 0, gives_way: true }.into());
+                return Err(Refusal::Claimed { by: 0, must_abort: true }.into());
             }
         }
         if parts.has_capacity_for(part) { Ok(()) } else { Err(Refusal::TooManyParts.into()) }
@@ -235,7 +238,7 @@ impl Applier<'_> {
             && Evaluator::of_share(&mut WritableState::new(self)).compares(&share.txn)?;
         let outcome = self.run_share(share, succeeded, RunMode::Running, votes)?;
         let revision = outcome.revision.0 - u64::from(outcome.changed);
-        let base = SpanPoint { revision, ..self.span_point() };
+        let base = RangeReadPoint { revision, ..self.span_point() };
         let parts = votes.iter().map(|vote| vote.base.span_start).collect();
         let decision = Decision { attempt: attempt.id, succeeded, parts, clock_ms: base.clock_ms };
         self.report(attempt.id, || Step::Decided {
@@ -253,13 +256,13 @@ impl Applier<'_> {
         Arc::make_mut(&mut transactions.decisions).insert(attempt.id, Arc::new(decision));
         self.commits.has_new_decisions = true;
         let bases = [base].into_iter().chain(votes.iter().map(|vote| vote.base)).collect();
-        Ok(self.share_outcome(outcome, Across { bases, ..Across::default() }))
+        Ok(self.share_outcome(outcome, CrossRangeDetails { bases, ..CrossRangeDetails::default() }))
     }
 
     /// Runs a branch in one revision, unless it is refused together with the dry runs in `votes`.
     fn run_share(
         &mut self,
-        share: &Share,
+        share: &TxnShare,
         succeeded: bool,
         mode: RunMode<'_>,
         votes: &[Vote],
@@ -268,7 +271,7 @@ impl Applier<'_> {
         let mut live = WritableState { mode, ..WritableState::new(self) };
         let (results, mut dry_run) = Evaluator::of_share(&mut live).branch(share, succeeded)?;
         let changed = live.ordinal > 0;
-        dry_run.steps.extend(votes.iter().flat_map(|vote| &vote.trial(succeeded).steps));
+        dry_run.steps.extend(votes.iter().flat_map(|vote| &vote.dry_run(succeeded).steps));
         dry_run.steps.sort_by_key(|step| step.step);
         if let Some(refusal) = dry_run.refusal() {
             self.buffer.roll_back(savepoint);
@@ -286,7 +289,9 @@ impl Applier<'_> {
             return Err(Refusal::NotReady.into());
         }
         let outcome = self.end_part(finish.attempt, finish.branch)?;
-        Ok(outcome.map_or(Outcome::Noop, |outcome| self.share_outcome(outcome, Across::default())))
+        Ok(outcome.map_or(Outcome::Noop, |outcome| {
+            self.share_outcome(outcome, CrossRangeDetails::default())
+        }))
     }
 
     /// Aborts all parts. After a change of the span, some of their keys may belong to another
@@ -308,7 +313,7 @@ impl Applier<'_> {
         Ok(outcome)
     }
 
-    fn run_part(&mut self, part: &TxnPart, succeeded: bool) -> Result<TxnOutcome> {
+    fn run_part(&mut self, part: &PreparedPart, succeeded: bool) -> Result<TxnOutcome> {
         let now_ms = std::mem::replace(&mut self.buffer.clock_ms, part.clock_ms);
         let share = with_later_ttls(&part.share, now_ms.saturating_sub(part.clock_ms));
         let outcome = self.run_share(&share, succeeded, RunMode::Finishing, &[]);
@@ -327,7 +332,7 @@ impl Applier<'_> {
     }
 
     /// Deletes the keys whose TTL passed while `part` kept them from expiring.
-    fn remove_overdue(&mut self, part: &TxnPart) -> Result<()> {
+    fn remove_overdue(&mut self, part: &PreparedPart) -> Result<()> {
         let overdue = part.clock_ms.saturating_add(1)..=self.buffer.clock_ms;
         let is_due = |claim: &&KeyClaim| overdue.contains(&claim.due_ms);
         let mut keys: Vec<Bytes> =
@@ -370,21 +375,24 @@ impl Applier<'_> {
         self.check_share(&replay.share)?;
         let outcome = self.rerun_share(&replay.share, replay.succeeded, replay.base)?;
         let outcome = outcome.unwrap_or_else(|| self.without_results(replay.succeeded));
-        Ok(self.share_outcome(outcome, Across::default()))
+        Ok(self.share_outcome(outcome, CrossRangeDetails::default()))
     }
 
     /// Returns the outcome of a `Decide` that retries a committed transaction. `known` is the
     /// stored result. `bases` are the states on which the shares ran, the home's first.
     pub(super) fn replay_decision(
         &self,
-        share: &Share,
+        share: &TxnShare,
         known: TxnOutcome,
-        bases: Vec<SpanPoint>,
+        bases: Vec<RangeReadPoint>,
     ) -> Result<Outcome> {
         let outcome = bases.first().map(|base| self.rerun_share(share, known.succeeded, *base));
         let outcome =
             outcome.transpose()?.flatten().unwrap_or(TxnOutcome { results_lost: true, ..known });
-        Ok(self.share_outcome(outcome, Across { bases, is_duplicate: true, ..Across::default() }))
+        Ok(self.share_outcome(
+            outcome,
+            CrossRangeDetails { bases, is_duplicate: true, ..CrossRangeDetails::default() },
+        ))
     }
 
     fn without_results(&self, succeeded: bool) -> TxnOutcome {
@@ -392,19 +400,19 @@ impl Applier<'_> {
         TxnOutcome { succeeded, revision, results_lost: true, ..TxnOutcome::default() }
     }
 
-    fn share_outcome(&self, outcome: TxnOutcome, across: Across) -> Outcome {
-        let point = SpanPoint {
+    fn share_outcome(&self, outcome: TxnOutcome, across: CrossRangeDetails) -> Outcome {
+        let point = RangeReadPoint {
             revision: outcome.revision.0,
             changed: outcome.changed,
             ..self.span_point()
         };
-        let across = Across { points: vec![point], ..across };
+        let across = CrossRangeDetails { points: vec![point], ..across };
         Outcome::Txn(TxnOutcome { across: Some(Box::new(across)), ..outcome })
     }
 
     /// Returns the current read point, with the range and its span.
-    pub(super) fn span_point(&self) -> SpanPoint {
-        SpanPoint {
+    pub(super) fn span_point(&self) -> RangeReadPoint {
+        RangeReadPoint {
             range: self.config.map_or(0, |config| config.range.0),
             span_start: self.buffer.span.start,
             span_end: self.buffer.span.end,
@@ -427,7 +435,7 @@ impl Applier<'_> {
 }
 
 /// Returns `share` with TTLs that count from `delay_ms` later.
-fn with_later_ttls(share: &Share, delay_ms: u64) -> Share {
+fn with_later_ttls(share: &TxnShare, delay_ms: u64) -> TxnShare {
     let mut share = share.clone();
     for step in share.txn.success.iter_mut().chain(&mut share.txn.failure) {
         if let Some(

@@ -552,7 +552,7 @@ impl<G: EtcdTxnState> Evaluator<'_, G> {
         let buffered_max = wanted.saturating_mul(2).max(BUFFERED_MIN);
         // Without filter and sort, one entry beyond the limit is enough to know that
         // there are more.
-        let is_plain = range.comes_sorted() && !range.is_filtered();
+        let is_plain = range.is_in_scan_order() && !range.is_filtered();
         let gathered_max = if is_plain { wanted } else { usize::MAX };
         let drops_values = range.keys_only && sort != EtcdSort::Value;
         let projection =

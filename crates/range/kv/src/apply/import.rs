@@ -58,7 +58,7 @@ impl Applier<'_> {
         // A transaction across ranges is prepared here, holds locks, and may still write. The
         // caller can retry once it has finished.
         if let Some(part) = self.transactions.parts.iter().next() {
-            return Err(Refusal::Claimed { by: part.attempt.id, gives_way: false }.into());
+            return Err(Refusal::Claimed { by: part.attempt.id, must_abort: false }.into());
         }
         let malformed = |_| Refusal::Malformed { what: "import breaks a limit or a rule" };
         Limits::default().import(import).map_err(malformed)?;

@@ -36,7 +36,7 @@ use crate::command::{
 use crate::records::{
     Attachment, Contender, ExpiryEntry, ExpirySubject, LockRecord, encode_record,
 };
-use crate::{LockGrant, LockOutcome, LockStanding, LockState, Outcome, Refusal, Result};
+use crate::{LockGrant, LockOutcome, LockOwnerStatus, LockState, Outcome, Refusal, Result};
 
 // `Applier` is the state of a range (one shard) while a batch of log entries is applied. An
 // `OpResult` fails with a `Refusal` for the client, or with a storage error.
@@ -279,7 +279,8 @@ impl Applier<'_> {
         lock: LockRecord,
         changed: bool,
     ) -> OpResult<Outcome> {
-        let (standing, expires_at_ms) = standing(&lock, owner).unwrap_or((LockStanding::Absent, 0));
+        let (standing, expires_at_ms) =
+            standing(&lock, owner).unwrap_or((LockOwnerStatus::Absent, 0));
         let state = state_of(&lock);
         self.set_lock(name, old, lock)?;
         Ok(Outcome::Lock(LockOutcome { standing, expires_at_ms, changed, state }))
@@ -370,12 +371,15 @@ fn has_owner(contender: &Contender, owner: &[u8]) -> bool {
 }
 
 /// Returns the relation of `owner` to a lock, and its expiry; none if it neither holds nor waits.
-fn standing(lock: &LockRecord, owner: &Bytes) -> Option<(LockStanding, u64)> {
+fn standing(lock: &LockRecord, owner: &Bytes) -> Option<(LockOwnerStatus, u64)> {
     if let Some(holder) = lock.holder.as_ref().filter(|holder| has_owner(holder, owner)) {
-        return Some((LockStanding::Held { token: Revision(holder.token) }, holder.expires_at_ms));
+        return Some((
+            LockOwnerStatus::Held { token: Revision(holder.token) },
+            holder.expires_at_ms,
+        ));
     }
     let (ahead, waiter) = (0..).zip(&lock.waiters).find(|(_, waiter)| has_owner(waiter, owner))?;
-    Some((LockStanding::Waiting { ahead }, waiter.expires_at_ms))
+    Some((LockOwnerStatus::Waiting { ahead }, waiter.expires_at_ms))
 }
 
 /// Returns the public state of a lock.

@@ -71,7 +71,7 @@ pub use legacy_txn::KeyEighths;
 pub(crate) use lock::state_of;
 pub(crate) use range::compactable;
 pub(crate) use split::SplitHalf;
-pub use transaction::fit_wide_reads;
+pub use transaction::truncate_wide_reads;
 
 use crate::{
     Alarm, Claims, Error, Event, Lineage, LockGrant, LogPosition, Outcome, PerCommand, RangeConfig,

@@ -34,14 +34,14 @@ use holdfast_model::{ClientId, LeaseId, RangeEpoch, Revision};
 use super::{Applier, OpError, OpResult, into_outcome};
 use crate::auth::AuthRefusal;
 use crate::command::{
-    Item, Operation, SPLITS_APPLY_VERSION, SessionClose, SessionKeepAlive, SessionOpen, SessionTag,
-    SpanPoint, User,
+    Item, Operation, RangeReadPoint, SPLITS_APPLY_VERSION, SessionClose, SessionKeepAlive,
+    SessionOpen, SessionTag, User,
 };
 use crate::records::{ResultRecord, StoredResult};
 use crate::sessions::{CachedResult, DedupResult, idle_max_ms};
 use crate::write_buffer::Version;
 use crate::{
-    Entry, Error, LeaseOutcome, LockOutcome, LockStanding, Mutation, Outcome, Refusal, Result,
+    Entry, Error, LeaseOutcome, LockOutcome, LockOwnerStatus, Mutation, Outcome, Refusal, Result,
     TxnOutcome,
 };
 
@@ -374,9 +374,9 @@ impl Applier<'_> {
             },
             Outcome::Lock(lock) => {
                 let (code, count) = match lock.standing {
-                    LockStanding::Held { token } => (code::LOCK_HELD, token.0),
-                    LockStanding::Waiting { ahead } => (code::LOCK_WAITING, ahead),
-                    LockStanding::Absent => (code::LOCK_ABSENT, 0),
+                    LockOwnerStatus::Held { token } => (code::LOCK_HELD, token.0),
+                    LockOwnerStatus::Waiting { ahead } => (code::LOCK_WAITING, ahead),
+                    LockOwnerStatus::Absent => (code::LOCK_ABSENT, 0),
                 };
                 StoredResult { code, count, detail: lock.expires_at_ms, flag: lock.changed, ..base }
             }
@@ -442,7 +442,7 @@ impl Applier<'_> {
         let known = TxnOutcome { succeeded, revision, changed, ..TxnOutcome::default() };
         let has_span = cached.result.count != 0;
         if let Operation::Decide(decide) = operation {
-            let own = has_span.then(|| SpanPoint {
+            let own = has_span.then(|| RangeReadPoint {
                 span_start: cached.result.create_revision,
                 span_end: cached.result.version,
                 revision: revision.0.saturating_sub(u64::from(changed)),
@@ -537,9 +537,9 @@ impl Applier<'_> {
             _ => return Err(payload_mismatch()),
         };
         let standing = match result.code {
-            code::LOCK_HELD => LockStanding::Held { token: Revision(result.count) },
-            code::LOCK_WAITING => LockStanding::Waiting { ahead: result.count },
-            _ => LockStanding::Absent,
+            code::LOCK_HELD => LockOwnerStatus::Held { token: Revision(result.count) },
+            code::LOCK_WAITING => LockOwnerStatus::Waiting { ahead: result.count },
+            _ => LockOwnerStatus::Absent,
         };
         Ok(Outcome::Lock(LockOutcome {
             standing,

@@ -17,7 +17,7 @@ use holdfast_model::{LeaseId, Span, position};
 
 use super::{Applier, KeyEighths};
 use crate::Refusal;
-use crate::command::{Operation, SPLITS_APPLY_VERSION, Share, Txn, TxnOperation, tag_position};
+use crate::command::{Operation, SPLITS_APPLY_VERSION, Txn, TxnOperation, TxnShare, tag_position};
 use crate::split_hazards::are_separable;
 
 /// The location of an operation's keys relative to a span.
@@ -56,7 +56,7 @@ impl Applier<'_> {
 
     /// Returns the relation of `share`, this range's portion of a transaction across ranges, to its
     /// span.
-    pub(super) fn span_overlap_of_share(&self, share: &Share) -> SpanOverlap {
+    pub(super) fn span_overlap_of_share(&self, share: &TxnShare) -> SpanOverlap {
         let mut visitor = PositionVisitor::new(self.buffer.span);
         visitor.txn(&share.txn, KeyEighths::default());
         visitor.overlap

@@ -132,7 +132,7 @@ impl Applier<'_> {
         }
         // Seeded bug: a split does not wait for prepared transactions.
         if !self.transactions.parts.is_empty() && !defect!(SPLIT_WHILE_PREPARED) {
-            return refused(SplitObstacle::Parts);
+            return refused(SplitObstacle::PreparedParts);
         }
         match self.buffer.split_hazards.at_risk(config.span) {
             0 => Ok((lower, upper)),

@@ -30,7 +30,7 @@ use super::{Applier, KeyEighths, OpError, OpResult};
 use crate::claims::KeyClaim;
 use crate::command::{
     Compare, CompareTarget, Comparison, Delete, DeleteRange, DryRun, DryRunStep, Increment, Put,
-    RangeRead, Share, SpanPoint, Txn, TxnOperation, TxnStep, tag_position,
+    RangeRead, RangeReadPoint, Txn, TxnOperation, TxnShare, TxnStep, tag_position,
 };
 use crate::reader::successor;
 use crate::validate::TXN_DEPTH_MAX;
@@ -44,7 +44,7 @@ pub(super) const RESULT_TOO_LARGE: Refusal =
 
 /// Truncates the results of the wide reads among `steps`, in their order, so that all results
 /// together fit into one response. A truncated read reports that it has more.
-pub fn fit_wide_reads(steps: &[TxnStep], results: &mut [TxnResult]) {
+pub fn truncate_wide_reads(steps: &[TxnStep], results: &mut [TxnResult]) {
     let others = steps.iter().zip(&*results).filter(|(step, _)| wide_read(step).is_none());
     let mut bytes_left = REQUEST_BYTES_MAX.saturating_sub(others.map(|(_, it)| it.weight()).sum());
     for (step, result) in steps.iter().zip(results) {
@@ -194,9 +194,9 @@ impl Applier<'_> {
     /// Rebuilds the outcome of a share that ran on `at`; none if history does not have it.
     pub(super) fn rerun_share(
         &self,
-        share: &Share,
+        share: &TxnShare,
         succeeded: bool,
-        at: SpanPoint,
+        at: RangeReadPoint,
     ) -> Result<Option<TxnOutcome>, Error> {
         let (read_revision, clock_ms) = (Revision(at.revision), at.clock_ms);
         // A share that only compares, such as that of a guard, needs no history.
@@ -261,7 +261,7 @@ impl<'g, G: TxnState> Evaluator<'g, G> {
     /// Runs a branch of a share, up to the first step that is refused.
     pub fn branch(
         &mut self,
-        share: &Share,
+        share: &TxnShare,
         succeeded: bool,
     ) -> Result<(Vec<TxnResult>, DryRun), Error> {
         let steps = share.txn.branch(succeeded);
@@ -312,7 +312,7 @@ impl<'g, G: TxnState> Evaluator<'g, G> {
             results.push(self.step(step, depth)?);
         }
         if depth == 1 && self.wide_bytes_left + self.bytes_left < REQUEST_BYTES_MAX {
-            fit_wide_reads(steps, &mut results);
+            truncate_wide_reads(steps, &mut results);
         }
         Ok((succeeded, results))
     }
@@ -623,7 +623,7 @@ struct HistoricalState<'b, 'a> {
 
 impl HistoricalState<'_, '_> {
     /// Rebuilds the outcome of a share; none if it has not run.
-    fn run_share(mut self, share: &Share, succeeded: bool) -> OpResult<Option<TxnOutcome>> {
+    fn run_share(mut self, share: &TxnShare, succeeded: bool) -> OpResult<Option<TxnOutcome>> {
         // The key was claimed until the share ran, so its next version is the share's.
         if let Some(key) = self.first_changed(share.txn.branch(succeeded))? {
             let Some(write_revision) = self.applier.buffer.next_change(&key, self.read_revision)?

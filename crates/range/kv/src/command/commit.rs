@@ -53,7 +53,7 @@ pub struct Attempt {
 
 /// The compares and steps of a transaction that belong to one range.
 #[derive(Clone, PartialEq, Message)]
-pub struct Share {
+pub struct TxnShare {
     /// The compares and steps. It has no nested transactions, and compares only single keys.
     #[prost(message, required, tag = "1")]
     pub txn: Txn,
@@ -80,7 +80,7 @@ pub struct Prepare {
     pub home: u64,
     /// The range's share.
     #[prost(message, required, tag = "3")]
-    pub share: Share,
+    pub share: TxnShare,
 }
 
 /// Chooses the branch, runs the home's share, and stores the decision. Its outcome is
@@ -94,7 +94,7 @@ pub struct Decide {
     pub payload: u64,
     /// The home's share.
     #[prost(message, required, tag = "3")]
-    pub share: Share,
+    pub share: TxnShare,
     /// The vote of each part.
     #[prost(message, repeated, tag = "4")]
     pub votes: Vec<Vote>,
@@ -141,13 +141,13 @@ pub struct Forget {
 pub struct Replay {
     /// The range's share.
     #[prost(message, required, tag = "1")]
-    pub share: Share,
+    pub share: TxnShare,
     /// Whether all compares held.
     #[prost(bool, tag = "2")]
     pub succeeded: bool,
     /// The state on which the share ran, in this range or in an ancestor.
     #[prost(message, required, tag = "3")]
-    pub base: SpanPoint,
+    pub base: RangeReadPoint,
 }
 
 /// The response of a part to [`Prepare`].
@@ -164,12 +164,12 @@ pub struct Vote {
     pub failure: DryRun,
     /// The state on which the part runs.
     #[prost(message, required, tag = "4")]
-    pub base: SpanPoint,
+    pub base: RangeReadPoint,
 }
 
 impl Vote {
     /// Returns the dry run of a branch.
-    pub fn trial(&self, succeeded: bool) -> &DryRun {
+    pub fn dry_run(&self, succeeded: bool) -> &DryRun {
         if succeeded { &self.success } else { &self.failure }
     }
 }
@@ -206,7 +206,7 @@ pub struct DryRunStep {
 /// A read point (revision, log index and clock), with the range and the span of key hashes that it
 /// belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct SpanPoint {
+pub struct RangeReadPoint {
     /// The ID of the range.
     #[prost(uint64, tag = "1")]
     pub range: u64,
@@ -228,7 +228,7 @@ pub struct SpanPoint {
     pub changed: bool,
 }
 
-impl SpanPoint {
+impl RangeReadPoint {
     /// Returns the span.
     pub fn span(&self) -> Span {
         Span { start: self.span_start, end: self.span_end }

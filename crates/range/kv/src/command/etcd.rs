@@ -301,7 +301,7 @@ impl EtcdRange {
     }
 
     /// Whether the requested order is the one in which keys are read.
-    pub fn comes_sorted(&self) -> bool {
+    pub fn is_in_scan_order(&self) -> bool {
         let by_key = self.sort == EtcdSort::Key as i32;
         self.order == EtcdOrder::None as i32 || by_key && self.order == EtcdOrder::Ascend as i32
     }

@@ -52,7 +52,7 @@ pub use backup::{
 };
 pub use commit::{
     Attempt, Decide, DryRun, DryRunStep, Finish, Forget, PARTS_BYTES_MAX, PARTS_MAX, Prepare,
-    Replay, Resolve, Share, SpanPoint, Vote,
+    RangeReadPoint, Replay, Resolve, TxnShare, Vote,
 };
 pub use data::{Condition, Delete, DeleteRange, Increment, Put};
 pub use etcd::{
@@ -417,7 +417,7 @@ pub enum Operation {
 
 impl Operation {
     /// Returns the share of a `Prepare`, `Decide` or `Replay`.
-    pub fn share(&self) -> Option<&Share> {
+    pub fn share(&self) -> Option<&TxnShare> {
         match self {
             Self::Prepare(prepare) => Some(&prepare.share),
             Self::Decide(decide) => Some(&decide.share),

@@ -154,7 +154,7 @@ impl Compare {
     }
 
     /// Whether its key is the name of a lock.
-    pub fn names_lock(&self) -> bool {
+    pub fn is_lock_guard(&self) -> bool {
         self.grant().is_some_and(|grant| !grant.is_slot)
     }
 }

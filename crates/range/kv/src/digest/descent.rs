@@ -25,7 +25,7 @@ use super::tree::{DIFFERENCES_MAX, Level, SECTION_BITS, SUBTREES_MAX, Subtree, S
 
 /// The state of the search.
 #[derive(Debug)]
-pub struct Descent {
+pub struct MerkleDiff {
     level: Level,
     /// Whether every subtree that differs was followed.
     is_complete: bool,
@@ -51,7 +51,7 @@ pub struct Differences {
     pub is_complete: bool,
 }
 
-impl Descent {
+impl MerkleDiff {
     /// Begins at the sections in which the digests of the replicas differ.
     pub fn new(digests: &[&[u64]]) -> Self {
         let differs = |section: &usize| !are_equal(digests.iter().map(|all| all.get(*section)));

@@ -25,7 +25,7 @@ use crate::Result;
 use crate::hash::{sessions, settings};
 use crate::reader::SharedState;
 
-pub use descent::{Descent, Differences, Mismatch};
+pub use descent::{Differences, MerkleDiff, Mismatch};
 pub use names::{IndexEntry, RecordName, RecordSubject};
 pub use tree::{DIFFERENCES_MAX, Level, LevelReader, MerkleTree, Subtree, Subtrees};
 use tree::{RecordScan, add_record};
@@ -73,7 +73,7 @@ impl fmt::Display for StateSection {
 }
 
 /// Returns the sections in which two states of a range with this span differ, by their digests.
-pub fn differing_parts(span: Span, one: &[u64], other: &[u64]) -> Vec<StateSection> {
+pub fn differing_sections(span: Span, one: &[u64], other: &[u64]) -> Vec<StateSection> {
     const OTHERS: [StateSection; 5] = [
         StateSection::Expiry,
         StateSection::Leases,
@@ -152,8 +152,8 @@ impl Digester {
 
     /// Releases the memtables of the state if all of it has been flushed, and returns whether it
     /// has. A caller that waits for this before it reads frees that memory for new writes.
-    pub fn leave_memory(&mut self) -> bool {
-        self.tree.snapshot.leave_memory()
+    pub fn release_memtables(&mut self) -> bool {
+        self.tree.snapshot.release_memtables()
     }
 
     /// Reads at least `bytes_max` bytes more, or the rest, and returns the digests once everything
@@ -161,7 +161,7 @@ impl Digester {
     ///
     /// # Errors
     /// As [`Reader::lease`](crate::Reader::lease).
-    pub fn read_on(&mut self, bytes_max: usize) -> Result<Option<Vec<u64>>> {
+    pub fn read_more(&mut self, bytes_max: usize) -> Result<Option<Vec<u64>>> {
         let read = self.read_records(bytes_max);
         self.tree.shared.report_damage(read)
     }
@@ -197,14 +197,14 @@ mod tests {
             }
             let one = vec![0; KEY_SECTIONS + 5];
             let mut other = one.clone();
-            assert_eq!(differing_parts(span, &one, &other), []);
+            assert_eq!(differing_sections(span, &one, &other), []);
             for number in [3, 4, 9, KEY_SECTIONS + 1] {
                 other[number] = 1;
             }
             let both = Span { start: arcs[3].start, end: arcs[4].end };
             let expected =
                 [StateSection::Keys(both), StateSection::Keys(arcs[9]), StateSection::Leases];
-            assert_eq!(differing_parts(span, &one, &other), expected);
+            assert_eq!(differing_sections(span, &one, &other), expected);
         }
     }
 }

@@ -217,7 +217,7 @@ impl LevelReader {
     ///
     /// # Errors
     /// As [`Reader::lease`](crate::Reader::lease).
-    pub fn read_on(&mut self, bytes_max: usize) -> Result<Option<Subtrees>> {
+    pub fn read_more(&mut self, bytes_max: usize) -> Result<Option<Subtrees>> {
         let read = self.read_records(bytes_max);
         self.tree.shared.report_damage(read)
     }

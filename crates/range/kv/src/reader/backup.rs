@@ -200,7 +200,7 @@ impl Reader {
     ///
     /// # Errors
     /// [`Error::Compacted`] if history does not reach back that far; [`Error::WrongSpan`].
-    pub fn revision_aged(&self, age_ms: u64, now_ms: u64) -> Result<Option<Revision>> {
+    pub fn revision_at_age(&self, age_ms: u64, now_ms: u64) -> Result<Option<Revision>> {
         let point = self.point();
         let metadata = self.shared.metadata.load();
         let config = metadata.config.ok_or(Error::WrongSpan { epoch: RangeEpoch(0) })?;

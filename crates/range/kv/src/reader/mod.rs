@@ -56,7 +56,7 @@ use crate::progress::with_first_revision;
 use crate::records::{
     APPLIED, AppliedRecord, ExpiryClass, ExpiryEntry, ExpiryFloors, RevisionSample, decode_record,
 };
-use crate::runs::{LeaderRuns, Run};
+use crate::runs::{LeaderRun, LeaderRuns};
 use crate::split_hazards::SplitHazards;
 use crate::tally::{LiveDataSize, Precision};
 use crate::transactions::Transactions;
@@ -273,7 +273,7 @@ impl Reader {
     }
 
     /// Returns the latest runs of the applied log, oldest first. Cost: memory only.
-    pub fn runs(&self) -> Vec<Run> {
+    pub fn runs(&self) -> Vec<LeaderRun> {
         self.shared.metadata.load().runs.runs.clone()
     }
 
@@ -315,7 +315,7 @@ impl Reader {
 
     /// Whether a quota needs the live data to be counted: its exact size is unknown, or would be
     /// after a split.
-    pub fn lacks_count(&self) -> bool {
+    pub fn needs_live_count(&self) -> bool {
         let may_split = self.range_config().is_some_and(|config| config.may_split);
         let needed = if may_split { Precision::Halves } else { Precision::Total };
         self.counted().is_none_or(|counted| counted.precision < needed)
@@ -398,10 +398,15 @@ impl Reader {
     pub fn get_cached(&self, key: &Bytes, at: At) -> Result<Cached<Option<Entry>>> {
         self.read_at(at, |view| {
             self.check_owned(view, key)?;
-            Ok(match self.engine.get_resident(Family::Data, key, view.point, |value| value)? {
-                Cached::Hit(record) => Cached::Hit(visible_entry(view, key, record)?),
-                Cached::NeedsIo => Cached::NeedsIo,
-            })
+            Ok(
+                match self
+                    .engine
+                    .get_from_page_cache(Family::Data, key, view.point, |value| value)?
+                {
+                    Cached::Hit(record) => Cached::Hit(visible_entry(view, key, record)?),
+                    Cached::NeedsIo => Cached::NeedsIo,
+                },
+            )
         })
     }
 
@@ -538,7 +543,7 @@ impl Reader {
     fn check_still_current(&self, point: ReadPoint, metadata: &Arc<RangeMetadata>) -> Result<()> {
         let now = self.shared.metadata.load();
         if metadata.since > point.index || !Arc::ptr_eq(metadata, &now) || self.point() != point {
-            return Err(Error::Unsettled);
+            return Err(Error::ConcurrentChange);
         }
         Ok(())
     }

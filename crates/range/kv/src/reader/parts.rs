@@ -19,20 +19,20 @@ use holdfast_model::RangeEpoch;
 
 use super::Reader;
 use crate::transactions::Transactions;
-use crate::{Decision, Error, Parts, ReadPoint, Result};
+use crate::{Decision, Error, PreparedParts, ReadPoint, Result};
 
 /// The parts whose claims readers must respect.
 #[derive(Default)]
 pub(crate) struct PublishedParts {
     /// `None` while a snapshot replaces the state.
-    parts: ArcSwapOption<Parts>,
+    parts: ArcSwapOption<PreparedParts>,
     /// Grows with every change. It is even if the range is known to have no parts.
     version: AtomicU64,
 }
 
 impl PublishedParts {
     /// Replaces the parts. Only the state machine calls it.
-    pub fn publish(&self, parts: Option<Arc<Parts>>) {
+    pub fn publish(&self, parts: Option<Arc<PreparedParts>>) {
         let may_have_parts = parts.as_ref().is_none_or(|parts| !parts.is_empty());
         self.parts.store(parts);
         let even = (self.version.load(Ordering::SeqCst) | 1) + 1;
@@ -54,7 +54,7 @@ impl Reader {
     }
 
     /// Returns the stored parts; none while a snapshot replaces the state.
-    pub fn parts(&self) -> Arc<Parts> {
+    pub fn parts(&self) -> Arc<PreparedParts> {
         self.shared.parts.parts.load_full().unwrap_or_default()
     }
 
@@ -64,7 +64,7 @@ impl Reader {
     /// [`Error::WrongSpan`], the error for keys that the range does not own, while a Raft snapshot
     /// replaces the state.
     #[inline]
-    pub fn point_with_parts(&self) -> Result<(ReadPoint, Option<Arc<Parts>>)> {
+    pub fn point_with_parts(&self) -> Result<(ReadPoint, Option<Arc<PreparedParts>>)> {
         // It repeats only if apply has changed the parts between two loads.
         loop {
             let version = self.claims_version();

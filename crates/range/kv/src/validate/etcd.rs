@@ -65,7 +65,7 @@ impl Limits {
         if EtcdOrder::try_from(range.order).is_err() || EtcdSort::try_from(range.sort).is_err() {
             return violation("sort order or sort target is unknown");
         }
-        let by_key = range.comes_sorted() && range.sort == i32::from(EtcdSort::Key);
+        let by_key = range.is_in_scan_order() && range.sort == i32::from(EtcdSort::Key);
         let is_plain = by_key && !range.is_filtered() && !range.count_only;
         // `part_bytes` requests one page of the result.
         if range.part_bytes > 0 && !is_plain {

@@ -21,7 +21,7 @@ pub(crate) use split::split;
 
 use crate::command::{
     Command, CompareTarget, Comparison, Condition, DeleteRange, Increment, LOCK_OWNER_BYTES_MAX,
-    LOCK_VALUE_BYTES_MAX, LockAcquire, Operation, Put, SessionTag, Share, Txn, TxnOperation,
+    LOCK_VALUE_BYTES_MAX, LockAcquire, Operation, Put, SessionTag, Txn, TxnOperation, TxnShare,
     TxnStep,
 };
 
@@ -304,7 +304,7 @@ impl Limits {
         }
     }
 
-    fn share(&self, share: &Share) -> ValidationResult {
+    fn share(&self, share: &TxnShare) -> ValidationResult {
         share_shape(share).map_err(Invalid::Rule)?;
         self.txn(&share.txn)
     }
@@ -367,8 +367,8 @@ impl Limits {
 }
 
 /// Checks the rules that a share has in addition to those of a transaction.
-pub(crate) fn share_shape(share: &Share) -> Result<(), &'static str> {
-    let Share { txn, success_steps, failure_steps, .. } = share;
+pub(crate) fn share_shape(share: &TxnShare) -> Result<(), &'static str> {
+    let TxnShare { txn, success_steps, failure_steps, .. } = share;
     if (txn.success.len(), txn.failure.len()) != (success_steps.len(), failure_steps.len()) {
         return Err("each step of a share needs its index in the transaction");
     }

@@ -118,9 +118,9 @@ fn check_restore(source: &World, span: Span, live: &BTreeMap<Bytes, KeyVersion>)
     let versions = versions.filter(|version| version.lease_id == 0 || span.start == 0);
     let versions: Vec<KeyVersion> = versions.cloned().collect();
     let mut world = tiny(span);
-    let mut count = world.machine.count_live().expect("not counted yet");
-    while !count.read_on(100).expect("read") {}
-    world.machine.end_count(&count);
+    let mut count = world.machine.start_live_count().expect("not counted yet");
+    while !count.read_more(100).expect("read") {}
+    world.machine.finish_live_count(&count);
     assert!(matches!(world.one(Suspend { order: 0 }), Outcome::Filled { is_empty: true, .. }));
     let token_key = Bytes::from_static(&[9; AUTH_TOKEN_KEY_BYTES]);
     let empty = Import { token_key, ..Import::default() };

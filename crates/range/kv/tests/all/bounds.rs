@@ -4,7 +4,7 @@ use bytes::Bytes;
 use holdfast_kv::command::*;
 use holdfast_kv::{Event, Mutation, Operation, Outcome, Previous, Refusal};
 use holdfast_model::limits::{
-    BATCH_OPERATIONS_MAX, RANGE_DELETE_KEYS_MAX, REQUEST_BYTES_MAX, SESSION_UNANSWERED_MAX,
+    BATCH_OPERATIONS_MAX, RANGE_DELETE_KEYS_MAX, REQUEST_BYTES_MAX, SESSION_UNACKNOWLEDGED_MAX,
     SESSIONS_PER_RANGE_MAX,
 };
 use holdfast_model::{ClientId, Span};
@@ -68,11 +68,11 @@ fn a_session_has_a_bounded_number_of_unanswered_operations() {
         let key = Bytes::from(format!("k{at}"));
         Command::single(Put { key, ..Put::default() })
     };
-    for seq in 1..=SESSION_UNANSWERED_MAX as u64 {
+    for seq in 1..=SESSION_UNACKNOWLEDGED_MAX as u64 {
         let outcome = world.command(put(seq).in_session(client, 1, seq)).remove(0);
         assert!(matches!(outcome, Outcome::Applied(_)));
     }
-    let limit = SESSION_UNANSWERED_MAX as u64;
+    let limit = SESSION_UNACKNOWLEDGED_MAX as u64;
     let next = limit + 1;
     let refused = world.command(put(next).in_session(client, 1, next)).remove(0);
     assert_eq!(refused, Outcome::Refused(Refusal::SessionUnanswered { limit }));
@@ -115,7 +115,7 @@ fn a_session_has_the_unanswered_operations_of_eight_ranges_before_and_after_a_sp
     world.one(SessionOpen::new(Bytes::copy_from_slice(&client.to_bytes())));
     // The key is in the upper half.
     let put = Command::single(Put { key: "a".into(), ..Put::default() });
-    let limit = 8 * SESSION_UNANSWERED_MAX as u64;
+    let limit = 8 * SESSION_UNACKNOWLEDGED_MAX as u64;
     for seq in 1..=limit {
         if seq == limit {
             world = split(&mut world, 2);

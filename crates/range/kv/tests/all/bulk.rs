@@ -18,9 +18,9 @@ use crate::world::{World, configure};
 fn world(apply_version: u32) -> World {
     let mut world = World::bare();
     world.one(Configure { apply_version, ..configure(Span::ALL, 1, History::Manual) });
-    let mut count = world.machine.count_live().expect("counted");
-    while !count.read_on(100).expect("counted") {}
-    world.machine.end_count(&count);
+    let mut count = world.machine.start_live_count().expect("counted");
+    while !count.read_more(100).expect("counted") {}
+    world.machine.finish_live_count(&count);
     world.command(Command::batch([7, 8].map(|id| LeaseGrant::new(id, 1_000_000).into())));
     world
 }

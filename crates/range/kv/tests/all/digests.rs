@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use holdfast_kv::command::{Compact, Delete, Expire, LeaseGrant, LockAcquire, Put, SessionOpen};
 use holdfast_kv::{
-    DIFFERENCES_MAX, Descent, Differences, IndexEntry, Level, LevelReader, Mismatch, RecordName,
-    RecordSubject, StateSection, differing_parts,
+    DIFFERENCES_MAX, Differences, IndexEntry, Level, LevelReader, MerkleDiff, Mismatch, RecordName,
+    RecordSubject, StateSection, differing_sections,
 };
 use holdfast_lsm::{Batch, Family, Record};
 use holdfast_model::{ClientId, History, LeaseId, Span};
@@ -17,7 +17,7 @@ use crate::world::{World, configure, open_tiny, run_jobs};
 fn digests(world: &World, bytes: usize) -> Vec<u64> {
     let mut digester = world.machine.capture();
     loop {
-        if let Some(digests) = digester.read_on(bytes).expect("the state can be read") {
+        if let Some(digests) = digester.read_more(bytes).expect("the state can be read") {
             return digests;
         }
     }
@@ -25,7 +25,7 @@ fn digests(world: &World, bytes: usize) -> Vec<u64> {
 
 /// Returns the parts in which two worlds differ.
 fn differences(one: &World, other: &World) -> Vec<StateSection> {
-    differing_parts(Span::ALL, &digests(one, 1 << 20), &digests(other, 100))
+    differing_sections(Span::ALL, &digests(one, 1 << 20), &digests(other, 100))
 }
 
 /// Writes keys, replaces some, deletes others, and lets the rest of them expire.
@@ -105,11 +105,11 @@ fn a_state_is_read_as_it_was_while_entries_follow() {
     let [mut one, other] = replicas();
     let mut digester = one.machine.capture();
     assert_eq!(digester.index().0, one.log.len() as u64);
-    assert_eq!(digester.read_on(1_000).expect("read"), None);
+    assert_eq!(digester.read_more(1_000).expect("read"), None);
     write(&mut one);
     one.flush();
-    let read = digester.read_on(usize::MAX).expect("read").expect("everything is read");
-    assert_eq!(differing_parts(Span::ALL, &read, &digests(&other, 1 << 20)), []);
+    let read = digester.read_more(usize::MAX).expect("read").expect("everything is read");
+    assert_eq!(differing_sections(Span::ALL, &read, &digests(&other, 1 << 20)), []);
     assert_ne!(differences(&one, &other), []);
 }
 
@@ -162,12 +162,12 @@ fn records_of_leases_and_expiry_are_compared_too() {
 
 /// Returns the records in which `own` differs, and the number of rounds that it took to find them.
 fn descend(reference: &World, own: &World) -> (Differences, usize) {
-    let mut descent = Descent::new(&[&digests(reference, 1 << 20), &digests(own, 1 << 20)]);
+    let mut descent = MerkleDiff::new(&[&digests(reference, 1 << 20), &digests(own, 1 << 20)]);
     let trees = [reference, own].map(|world| Arc::new(world.machine.capture().into_tree()));
     for round in 1..=8 {
         let results = trees.clone().map(|tree| {
             let mut reader = LevelReader::new(tree, descent.level().clone()).expect("valid");
-            std::iter::repeat_with(|| reader.read_on(1_000).expect("read"))
+            std::iter::repeat_with(|| reader.read_more(1_000).expect("read"))
                 .flatten()
                 .next()
                 .expect("it finishes")

@@ -398,9 +398,9 @@ fn commands_and_records_of_splits_keep_their_bytes() {
 fn arcs_of_the_live_data_keep_their_bytes() {
     let mut world = World::bare();
     world.one(splittable(Span::ALL).with_apply_version(SPLIT_LIMITS_APPLY_VERSION));
-    let mut count = world.machine.count_live().expect("it is not counted");
-    assert!(count.read_on(usize::MAX).expect("read"));
-    world.machine.end_count(&count);
+    let mut count = world.machine.start_live_count().expect("it is not counted");
+    assert!(count.read_more(usize::MAX).expect("read"));
+    world.machine.finish_live_count(&count);
     world.one(Put { key: "a".into(), ..Put::default() });
     compare("arcs-v4.txt", &records(&world, Family::Meta).concat());
 }

@@ -31,9 +31,9 @@ fn scanned(world: &World) -> LiveData {
 
 /// Counts the live data in small steps.
 fn count(world: &mut World) {
-    let mut count = world.machine.count_live().expect("it is not counted yet");
-    while !count.read_on(100).expect("read") {}
-    world.machine.end_count(&count);
+    let mut count = world.machine.start_live_count().expect("it is not counted yet");
+    while !count.read_more(100).expect("read") {}
+    world.machine.finish_live_count(&count);
 }
 
 fn key(kind: &str, number: u64) -> Bytes {
@@ -128,18 +128,18 @@ fn the_count_follows_every_kind_of_change() {
 fn entries_that_are_applied_during_a_count_are_part_of_it() {
     let mut world = World::new();
     change(&mut world, 0, false);
-    let given_up = world.machine.count_live().expect("a count");
-    let mut count = world.machine.count_live().expect("another one");
-    assert!(!count.read_on(1).expect("read"));
+    let given_up = world.machine.start_live_count().expect("a count");
+    let mut count = world.machine.start_live_count().expect("another one");
+    assert!(!count.read_more(1).expect("read"));
     change(&mut world, 1, false);
     world.flush();
-    while !count.read_on(10_000).expect("read") {}
-    world.machine.end_count(&given_up);
+    while !count.read_more(10_000).expect("read") {}
+    world.machine.finish_live_count(&given_up);
     assert_eq!(world.reader().live(), None);
-    world.machine.end_count(&count);
+    world.machine.finish_live_count(&count);
     assert_eq!(world.reader().live(), Some(scanned(&world)));
-    assert!(world.machine.count_live().is_none(), "it is counted");
-    world.machine.forget_live();
+    assert!(world.machine.start_live_count().is_none(), "it is counted");
+    world.machine.stop_live_count();
     assert_eq!(world.reader().live(), None);
 }
 

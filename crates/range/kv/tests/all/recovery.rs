@@ -143,7 +143,7 @@ fn no_state_is_told_while_a_snapshot_takes_its_place() {
     put(&mut world, "a");
     let (reader, before) = (world.reader(), world.reader().state_hash().unwrap());
     world.machine.withdraw();
-    assert!(matches!(reader.state_hash(), Err(Error::Unsettled)));
+    assert!(matches!(reader.state_hash(), Err(Error::ConcurrentChange)));
     world.machine.replaced().unwrap();
     assert_eq!(reader.state_hash().unwrap(), before);
 }

@@ -1,7 +1,7 @@
 //! The record of the latest runs of the log.
 
 use holdfast_kv::command::APPLY_VERSION;
-use holdfast_kv::{Envelope, Kind, RUNS_MAX, Run};
+use holdfast_kv::{Envelope, Kind, LeaderRun, RUNS_MAX};
 use holdfast_model::{History, Span, Term};
 
 use crate::world::{World, configure};
@@ -28,7 +28,7 @@ fn runs_have_their_first_index_and_the_time_of_their_first_command() {
     let runs = led_in(2..4, APPLY_VERSION, 1).reader().runs();
     let runs: Vec<_> =
         runs.iter().map(|run| (run.term, run.first_index, run.fingerprint)).collect();
-    let at = |stamp_ms| Run::fingerprint_of(stamp_ms, None);
+    let at = |stamp_ms| LeaderRun::fingerprint_of(stamp_ms, None);
     assert_eq!(runs, [(1, 1, 0), (2, 2, at(20)), (3, 5, at(30))]);
     assert!(led_in(2..4, 4, 1).reader().runs().is_empty(), "version 0.3.0 would not update them");
 }

@@ -10,7 +10,7 @@ use holdfast_kv::{
     record_expires_at_ms, record_head_bytes,
 };
 use holdfast_lsm::{
-    Completed, Engine, EngineOptions, ExpiresAt, HeadBytes, Shared, SharedOptions, Staging,
+    Engine, EngineOptions, ExpiresAt, HeadBytes, Shared, SharedOptions, Staging, StagingOutcome,
 };
 use holdfast_model::{History, KeyspaceId, LogIndex, RangeEpoch, RangeId, ReplicaId, Span, Term};
 use prost::Message;
@@ -108,7 +108,7 @@ pub fn install_snapshot(sender: &StateMachine, receiver: &mut StateMachine, disk
         let bytes = snapshot.read_chunk(at, 0, 1 << 16).expect("chunk");
         staging.write(&file.name, 0, &bytes).expect("write");
     }
-    let Completed::Verified(staged) = staging.complete().expect("staged") else {
+    let StagingOutcome::VerifiedFiles(staged) = staging.complete().expect("staged") else {
         panic!("the snapshot arrived damaged");
     };
     receiver.withdraw();

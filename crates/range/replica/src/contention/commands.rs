@@ -39,11 +39,11 @@ const ABORTED_MAX: usize = 256;
 type Result<T> = std::result::Result<T, ProposeError>;
 
 /// Checks whether the caller still has permission for a command that has waited for a claim.
-pub type Recheck<'a> = dyn Fn(&Command) -> BoxFuture<'a, bool> + Sync + 'a;
+pub type AuthRecheck<'a> = dyn Fn(&Command) -> BoxFuture<'a, bool> + Sync + 'a;
 
 /// The effects of claims on a command.
 #[derive(Debug, Default)]
-pub struct Waited {
+pub struct ClaimWaitResult {
     /// The time for which it waited.
     pub time: Duration,
     /// The error of the items (single operations) whose outcome is still [`Refusal::Claimed`].
@@ -74,8 +74,8 @@ impl ReplicaState {
         &self,
         command: &Command,
         deadline: Deadline,
-        waited: &mut Waited,
-        recheck: &Recheck<'_>,
+        waited: &mut ClaimWaitResult,
+        recheck: &AuthRecheck<'_>,
     ) -> Result<Committed> {
         use Operation::{Decide, Finish, Prepare};
         if !self.health.is_healthy() {
@@ -102,8 +102,8 @@ impl ReplicaState {
         command: &Command,
         refused: Option<Box<Committed>>,
         deadline: Deadline,
-        waited: &mut Waited,
-        recheck: &Recheck<'_>,
+        waited: &mut ClaimWaitResult,
+        recheck: &AuthRecheck<'_>,
     ) -> Result<Committed> {
         let mut waiter = Waiter::new(self, deadline);
         let result = match operations(command).next() {
@@ -154,7 +154,7 @@ impl ReplicaState {
         mut holder: Option<u64>,
         waiter: &mut Waiter<'_>,
         deadline: Deadline,
-        recheck: &Recheck<'_>,
+        recheck: &AuthRecheck<'_>,
     ) -> Result<()> {
         // Only apply can recognize a retry, which gets its stored result despite the claim.
         let mut may_be_retry = holder.is_none() && write.rest.session.is_some();
@@ -193,7 +193,7 @@ impl ReplicaState {
         (operation, attempt): (&Operation, Attempt),
         waiter: &mut Waiter<'_>,
         deadline: Deadline,
-        recheck: &Recheck<'_>,
+        recheck: &AuthRecheck<'_>,
     ) -> Result<Committed> {
         let contention = &self.progress.contention;
         let claims = Arc::new(Claims::of(operation));
@@ -204,8 +204,8 @@ impl ReplicaState {
                     let committed =
                         waiter.keeping_order(self.proposer.submit(command, deadline)).await?;
                     match committed.outcomes.first() {
-                        Some(&Outcome::Refused(Refusal::Claimed { by, gives_way })) => {
-                            (!gives_way).then_some(by).ok_or(ProposeError::GaveWay)?
+                        Some(&Outcome::Refused(Refusal::Claimed { by, must_abort })) => {
+                            (!must_abort).then_some(by).ok_or(ProposeError::GaveWay)?
                         }
                         _ => return Ok(committed),
                     }
@@ -251,7 +251,7 @@ impl ReplicaState {
         let is_younger = in_flight.is_some_and(|other| other < attempt) && !defect!(YOUNGER_WAITS);
         let holder = match self.reader.parts().refusal(operation) {
             _ if is_younger => return Err(ProposeError::GaveWay),
-            Some(Refusal::Claimed { gives_way: true, .. }) => return Err(ProposeError::GaveWay),
+            Some(Refusal::Claimed { must_abort: true, .. }) => return Err(ProposeError::GaveWay),
             Some(Refusal::Claimed { by, .. }) => Some(by),
             _ => in_flight.map(|other| other.id),
         };

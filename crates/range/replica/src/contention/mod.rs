@@ -36,7 +36,7 @@ use holdfast_kv::{Claims, Reader};
 use holdfast_runtime::Deadline;
 use tokio::sync::{Notify, Semaphore};
 
-pub use self::commands::{Recheck, Waited};
+pub use self::commands::{AuthRecheck, ClaimWaitResult};
 pub use self::holds::DecisionHold;
 pub use self::reads::ClaimWait;
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use futures_util::future::poll_immediate;
 use holdfast_env::{defect, sometimes};
-use holdfast_kv::{Claims, ReadPoint, TxnPart};
+use holdfast_kv::{Claims, PreparedPart, ReadPoint};
 use holdfast_runtime::{BoxFuture, Deadline, spawn, stall_point};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -35,7 +35,7 @@ pub enum ClaimWait {
     /// Those that exist at first, so that it misses no transaction that committed before it began.
     /// It also waits for later claims on a key that has expired while claimed: the read would miss
     /// that key, although the transaction still has it.
-    FoundFirst,
+    InitialOnly,
 }
 
 impl Replica {
@@ -86,7 +86,7 @@ impl Replica {
             let (point, parts) = self.reader().point_with_parts().map_err(|_| WaitError::CutOff)?;
             // A Raft snapshot can end a wait although the part is still stored afterwards. A part
             // is *overdue* if it claims a key whose TTL has passed.
-            let is_awaited = |part: &&TxnPart| {
+            let is_awaited = |part: &&PreparedPart| {
                 rounds == 0
                     || mode == ClaimWait::All
                     || holders.contains(&part.attempt.id)

@@ -136,7 +136,7 @@ impl Leadership {
         let by_wall = (wall + self.timings.clock_offset_max).checked_sub(stamped);
         let by_wall = by_wall.map_or(wall, |_| wall.saturating_sub(stamped));
         // `time_since_last_write` is the time since the last command that was applied here.
-        by_wall.max(self.unwritten_for().min(wall))
+        by_wall.max(self.time_since_last_write().min(wall))
     }
 
     /// Returns the range time that this leader sends to its followers; 0 while it does not
@@ -224,7 +224,7 @@ impl Leadership {
     /// Returns the time since the last command that is applied here, as far as this replica knows;
     /// [`Duration::MAX`] if there is none. Changes of members are not commands, and a snapshot is
     /// as old as the last command in it.
-    pub(crate) fn unwritten_for(&self) -> Duration {
+    pub(crate) fn time_since_last_write(&self) -> Duration {
         let applied_ms = self.applied_ms();
         if applied_ms == 0 {
             return Duration::MAX;
@@ -435,13 +435,13 @@ mod tests {
     #[test]
     fn a_snapshot_that_arrives_now_is_as_old_as_its_last_command() {
         let rig = Rig::new();
-        assert_eq!(rig.leadership.unwritten_for(), Duration::MAX, "nothing is applied");
+        assert_eq!(rig.leadership.time_since_last_write(), Duration::MAX, "nothing is applied");
         rig.leadership.note_leader_time(Term(1), 90 * SECOND_MS);
         rig.clock.advance(Duration::from_secs(5));
         rig.leadership.applied(60 * SECOND_MS);
-        assert_eq!(rig.leadership.unwritten_for(), Duration::from_secs(35));
+        assert_eq!(rig.leadership.time_since_last_write(), Duration::from_secs(35));
         rig.leadership.applied(94 * SECOND_MS);
-        assert_eq!(rig.leadership.unwritten_for(), Duration::from_secs(1));
+        assert_eq!(rig.leadership.time_since_last_write(), Duration::from_secs(1));
     }
 
     #[test]
@@ -449,7 +449,7 @@ mod tests {
         let rig = Rig::new();
         rig.leadership.applied(60 * SECOND_MS);
         rig.clock.advance(Duration::from_secs(7));
-        assert_eq!(rig.leadership.unwritten_for(), Duration::from_secs(7));
+        assert_eq!(rig.leadership.time_since_last_write(), Duration::from_secs(7));
     }
 
     #[test]

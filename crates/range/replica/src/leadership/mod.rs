@@ -40,7 +40,7 @@ pub enum Role {
 pub enum ReplicationState {
     /// It does not vote: it may lack most of the data, or the range may have continued without it.
     /// Or its content is known to differ from that of the others.
-    Outside,
+    Ineligible,
     /// It votes as far as it knows, but has not heard from a leader for seconds, so its view may be
     /// outdated.
     CutOff,
@@ -145,7 +145,7 @@ impl Leadership {
         // would otherwise be unavailable.
         let is_trusted = !self.is_distrusted() || self.is_leader();
         match (is_voter && is_trusted, is_heard, is_stalled) {
-            (false, ..) => ReplicationState::Outside,
+            (false, ..) => ReplicationState::Ineligible,
             (true, false, _) => ReplicationState::CutOff,
             (true, true, true) => ReplicationState::Stalled,
             (true, true, false) => ReplicationState::Current,

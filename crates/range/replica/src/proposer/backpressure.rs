@@ -98,7 +98,7 @@ pub(super) fn pause(overload_milli: u32) -> Duration {
 }
 
 /// Whether a command may add data. Commands that free space are accepted even if the disk is full.
-pub fn grows(command: &Command) -> bool {
+pub fn adds_data(command: &Command) -> bool {
     let operation_grows = |operation: &Operation| match operation {
         Operation::Put(_)
         | Operation::Increment(_)
@@ -201,20 +201,20 @@ mod tests {
     fn import_grows_only_with_records() {
         use holdfast_kv::command::Import;
         let bare = || Import { cursor: "next".into(), removed_leases: vec![7], ..<_>::default() };
-        assert!(!grows(&Command::single(bare())));
-        assert!(grows(&Command::single(Import { versions: vec![<_>::default()], ..bare() })));
-        assert!(grows(&Command::single(Import { leases: vec![<_>::default()], ..bare() })));
-        assert!(grows(&Command::single(Import { auth_set: Some(<_>::default()), ..bare() })));
+        assert!(!adds_data(&Command::single(bare())));
+        assert!(adds_data(&Command::single(Import { versions: vec![<_>::default()], ..bare() })));
+        assert!(adds_data(&Command::single(Import { leases: vec![<_>::default()], ..bare() })));
+        assert!(adds_data(&Command::single(Import { auth_set: Some(<_>::default()), ..bare() })));
     }
 
     #[test]
     fn what_frees_space_is_not_refused_on_a_full_disk() {
-        assert!(grows(&Command::single(holdfast_kv::command::Put::default())));
-        assert!(!grows(&Command::single(holdfast_kv::command::Delete::default())));
+        assert!(adds_data(&Command::single(holdfast_kv::command::Put::default())));
+        assert!(!adds_data(&Command::single(holdfast_kv::command::Delete::default())));
         // Without a session, a client that has just connected could not delete anything.
-        assert!(!grows(&Command::single(holdfast_kv::command::SessionOpen::default())));
+        assert!(!adds_data(&Command::single(holdfast_kv::command::SessionOpen::default())));
         let mixed =
             [Operation::Delete(Default::default()), Operation::Increment(Default::default())];
-        assert!(grows(&Command::batch(mixed)));
+        assert!(adds_data(&Command::batch(mixed)));
     }
 }

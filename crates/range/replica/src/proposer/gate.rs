@@ -34,7 +34,7 @@ use crate::replica::Replica;
 /// The gate of one cut, shared by the ranges of a node. Dropping it lets their commands pass
 /// without a mark.
 #[derive(Debug)]
-pub struct Gate {
+pub struct CutGate {
     is_open: watch::Sender<bool>,
     /// The time at which commands pass even if the gate has not opened.
     held_until: Deadline,
@@ -94,7 +94,7 @@ pub(super) struct ClosedGate {
     unsettled: oneshot::Sender<()>,
 }
 
-impl Gate {
+impl CutGate {
     /// Creates a gate that holds back commands for at most `hold` from now.
     pub fn new(hold: Duration) -> Self {
         Self { is_open: watch::Sender::new(false), held_until: Deadline::after(hold) }
@@ -113,7 +113,7 @@ impl Replica {
     ///
     /// # Errors
     /// [`MarkError::LeaderChanged`] if this replica does not lead, or has stopped.
-    pub async fn close_gate(&self, gate: &Gate, mark: Mark) -> Result<PendingMark, MarkError> {
+    pub async fn close_gate(&self, gate: &CutGate, mark: Mark) -> Result<PendingMark, MarkError> {
         // Read before the close: a leader that is elected later may have later writes.
         let leader = self.leader();
         if leader.role != Role::Leader || !self.inner.health.is_healthy() {

@@ -38,9 +38,9 @@ use tokio::sync::{mpsc, oneshot};
 
 use self::backpressure::pause;
 pub(crate) use self::backpressure::{Backpressure, WriteStall};
-pub use self::backpressure::{ends_transactions, grows};
+pub use self::backpressure::{adds_data, ends_transactions};
 use self::gate::ClosedGate;
-pub use self::gate::{Gate, MarkError, Marked, PendingMark};
+pub use self::gate::{CutGate, MarkError, Marked, PendingMark};
 pub(crate) use self::packer::Packer;
 use crate::admission::{Admission, Permit};
 use crate::error::ProposeError;
@@ -196,12 +196,12 @@ impl Proposer {
             return Err(ProposeError::NotLeader { leader: self.leadership.leader() });
         }
         // The last result is as old as the range's last entry, and the disk may have filled since.
-        let is_full = self.node_budget.refuses_growth();
+        let is_full = self.node_budget.rejects_new_data();
         let backpressure =
             if is_full { self.backpressure.resample() } else { self.backpressure.check() };
         match backpressure {
             Ok(0) => {}
-            found if grows(command) => self.slow_down(found, deadline).await?,
+            found if adds_data(command) => self.slow_down(found, deadline).await?,
             _ => {}
         }
         let permits = match self.admit(command.weight() as u64) {
@@ -323,16 +323,16 @@ impl Proposer {
 
     /// Refuses (or admits again) commands that add data to the range, independently of the node's
     /// refusal.
-    pub(crate) fn refuse_growth(&self, refuse: bool) {
-        if self.range_budget.refuses_growth() != refuse {
-            self.range_budget.refuse_growth(refuse);
+    pub(crate) fn reject_new_data(&self, refuse: bool) {
+        if self.range_budget.rejects_new_data() != refuse {
+            self.range_budget.reject_new_data(refuse);
             // While nothing is refused, backpressure is sampled only once per entry.
             let _ = self.backpressure.resample();
         }
     }
 
     /// Whether the disk or the journal has no space for commands that add data to the range.
-    pub(crate) fn refuses_growth(&self) -> bool {
+    pub(crate) fn rejects_new_data(&self) -> bool {
         self.backpressure.is_full()
     }
 

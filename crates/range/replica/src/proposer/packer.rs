@@ -257,7 +257,7 @@ impl Packer {
             } else {
                 ENTRY_BYTES_MAX.min(self.journal.entry_bytes_max()) as u64
             };
-            self.journal.has_room(entry_bytes)
+            self.journal.has_space_for(entry_bytes)
         };
         self.journal.is_catching_up(bytes as u64) || !self.journal.accepts_writes() && !has_space()
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::Stream;
 use holdfast_env::defect;
-use holdfast_journal::{Done, GroupId, Journal, LogPosition};
+use holdfast_journal::{DurableCallback, GroupId, Journal, LogPosition};
 use holdfast_kv::Envelope;
 use holdfast_model::Term;
 use holdfast_runtime::{Pool, sleep};
@@ -102,7 +102,7 @@ impl LogStore {
     /// Waits until the record passed to `submit` is durable.
     async fn durably<F>(&self, submit: F) -> io::Result<()>
     where
-        F: FnOnce(&Journal, Done) -> holdfast_journal::Result<()>,
+        F: FnOnce(&Journal, DurableCallback) -> holdfast_journal::Result<()>,
     {
         let (done, durable) = oneshot::channel();
         // The receiver is gone only if openraft stops; then no caller waits.
@@ -175,7 +175,7 @@ impl LogStore {
         &self,
         flushed: Option<IOFlushed<TypeConfig>>,
         last: Option<LogPosition>,
-    ) -> Done {
+    ) -> DurableCallback {
         let health = Arc::downgrade(&self.health);
         let tail = Arc::downgrade(&self.tail);
         let group = self.group;

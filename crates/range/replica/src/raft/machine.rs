@@ -26,9 +26,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::{Stream, StreamExt};
 use holdfast_env::lock::Mutex;
-use holdfast_env::{defect, with_patience};
+use holdfast_env::{defect, with_descriptor_retries};
 use holdfast_journal::Journal;
-use holdfast_kv::{ApplyResult, Kind, LogEntry, Prepared, ReadPoint, Reader, StateMachine};
+use holdfast_kv::{ApplyResult, Kind, LogEntry, PreparedEntries, ReadPoint, Reader, StateMachine};
 use holdfast_lsm::Engine;
 use holdfast_runtime::{Pool, PoolError};
 use holdfast_watch::Hub;
@@ -182,7 +182,7 @@ impl ApplyProgress {
         match before != 0 && before < epoch {
             // The snapshot has skipped a split.
             true => self.hub.split(point),
-            false => self.hub.jumped(point),
+            false => self.hub.fall_back_to_history(point),
         }
     }
 
@@ -338,7 +338,11 @@ impl Machine {
     /// Only the leader responds to callers. Without `has_callers`, large values that only the
     /// responses need are not held in memory. Otherwise every replica would hold what the leader
     /// returns.
-    async fn prepare(&self, entries: &[LogEntry], has_callers: bool) -> io::Result<Box<Prepared>> {
+    async fn prepare(
+        &self,
+        entries: &[LogEntry],
+        has_callers: bool,
+    ) -> io::Result<Box<PreparedEntries>> {
         let prepared = self.state.with(|state| match has_callers {
             true => state.prepare(entries),
             false => state.prepare_without_responses(entries),
@@ -348,8 +352,8 @@ impl Machine {
         let cold = prepared.take_cold(COLD_READS_MAX);
         let reads = cold.into_iter().map(|part| {
             // If it failed, the replica would stop.
-            let read = move || with_patience(|| part.read());
-            self.apply_pools.reads.run_if_room(read)
+            let read = move || with_descriptor_retries(|| part.read());
+            self.apply_pools.reads.try_run(read)
         });
         for read in join_all(reads).await {
             match read {
@@ -370,7 +374,7 @@ impl Machine {
     async fn apply_entries(
         &self,
         entries: &[LogEntry],
-        mut prepared: Box<Prepared>,
+        mut prepared: Box<PreparedEntries>,
         has_callers: bool,
     ) -> io::Result<(ApplyResult, bool)> {
         let pools = &self.apply_pools;
@@ -385,7 +389,7 @@ impl Machine {
                 // Other ranges need this reactor, so it waits for no file descriptor. It hardly
                 // ever opens a file: what the batch needs was read ahead.
                 false => apply(),
-                true => match long.run_if_room(move || with_patience(apply)).await {
+                true => match long.try_run(move || with_descriptor_retries(apply)).await {
                     Ok(applied) => applied,
                     // Nothing was applied.
                     // `defect!` is true only if a test enables a seeded bug, in which a full thread
@@ -425,7 +429,7 @@ impl Machine {
     async fn apply_prepared(
         &mut self,
         batch: &mut ApplyBatch,
-        prepared: Box<Prepared>,
+        prepared: Box<PreparedEntries>,
     ) -> io::Result<()> {
         let has_callers = batch.has_callers();
         let (result, is_long) = self.apply_entries(&batch.entries, prepared, has_callers).await?;
@@ -450,7 +454,7 @@ impl Machine {
         match result.ends_watches {
             _ if result.has_split => self.note_split(point),
             // Publishing would let watches count the revisions that were skipped as delivered.
-            true => self.progress.hub.jumped(point),
+            true => self.progress.hub.fall_back_to_history(point),
             false => self.progress.hub.publish(&events, grants, point),
         }
         let capture = || self.state.with(|state| state.capture()).ok();
@@ -506,7 +510,7 @@ impl Machine {
         let seeding = self.seeding(entry).await;
         self.apply_batch(batch).await?;
         if let Ok(Some(seeding)) = seeding {
-            let _ = self.seeder.relatives.seed(seeding).await;
+            let _ = self.seeder.split_host.seed(seeding).await;
         }
         Ok(())
     }
@@ -610,7 +614,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        if self.progress.hub.wakes_many() && self.progress.leadership.is_leader() {
+        if self.progress.hub.has_high_fanout() && self.progress.leadership.is_leader() {
             // The commit is on its way to the followers. It passes through several tasks, which
             // would wait behind all watches here, and with them the watches of the followers.
             holdfast_runtime::yield_now().await;

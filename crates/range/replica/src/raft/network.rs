@@ -477,7 +477,7 @@ impl NetSnapshot<TypeConfig> for Network {
             let error = PeerError::Refused("the last split is not published yet".into());
             return Err(self.failed(&error, action, ttl).into());
         }
-        let mut next_permit = self.shared.peers.snapshot_turn();
+        let mut next_permit = self.shared.peers.acquire_snapshot_permit();
         let Some(permit) = self.permit.take().or_else(|| (&mut next_permit).now_or_never()) else {
             // A waiting snapshot must hold back neither log nor files. So it is dropped, and a
             // fresh one is taken once it has a permit.
@@ -565,7 +565,7 @@ async fn permit_to_resume(
     }
     match permit {
         Some(permit) => permit,
-        None => shared.peers.snapshot_turn().await,
+        None => shared.peers.acquire_snapshot_permit().await,
     }
 }
 

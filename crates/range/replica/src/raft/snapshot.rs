@@ -21,7 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_journal::Journal;
 use holdfast_lsm::limits::SNAPSHOT_CHUNK_BYTES_MAX;
-use holdfast_lsm::{Engine, FileCheck, Verified};
+use holdfast_lsm::{Engine, FileCheck, VerifiedFiles};
 use holdfast_model::NodeId;
 use holdfast_runtime::sleep;
 use holdfast_wire::peer::v1 as peer;
@@ -61,12 +61,12 @@ impl fmt::Debug for SnapshotPayload {
 /// Received files, complete, checked and synced.
 #[derive(Debug)]
 pub struct Staged {
-    files: Verified,
+    files: VerifiedFiles,
     dir: StagingDir,
 }
 
 impl Staged {
-    pub(crate) fn new(files: Verified, dir: StagingDir) -> Self {
+    pub(crate) fn new(files: VerifiedFiles, dir: StagingDir) -> Self {
         Self { files, dir }
     }
 

@@ -31,8 +31,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_env::lock::Mutex;
-use holdfast_env::{Clock, Disk, squeezed, with_patience};
-use holdfast_lsm::{Completed, SnapshotFile, Staging, staging_dir};
+use holdfast_env::{Clock, Disk, squeezed, with_descriptor_retries};
+use holdfast_lsm::{SnapshotFile, Staging, StagingOutcome, staging_dir};
 use holdfast_model::LogIndex;
 use holdfast_runtime::Pool;
 use holdfast_wire::peer::v1 as peer;
@@ -366,7 +366,7 @@ impl StagingArea {
         let _checking = self.on_pool(move |area| area.begin_check(generation)).await?;
         loop {
             let step = self.on_pool(move |area| area.verify_some(generation));
-            let is_left = holdfast_runtime::step_aside(&*self.clock, step).await?;
+            let is_left = holdfast_runtime::throttled_step(&*self.clock, step).await?;
             if !is_left {
                 return self.on_pool(move |area| area.finish(generation)).await;
             }
@@ -401,7 +401,7 @@ impl StagingArea {
         let whole = partial.filter(|partial| partial.arrived_bytes() == partial.total_bytes());
         let Some(partial) = whole else { return Ok(false) };
         // Each step opens a file. If none can be opened for a moment, all parts would be lost.
-        let verified = with_patience(|| partial.staging.verify_some(STEP_BYTES));
+        let verified = with_descriptor_retries(|| partial.staging.verify_some(STEP_BYTES));
         if verified.is_err() {
             drop(state.partial.take());
         }
@@ -428,12 +428,12 @@ impl StagingArea {
             return Err(Error::Malformed("the snapshot is incomplete"));
         }
         let PartialSnapshot { staging, dir, manifest, mut files } = partial;
-        match with_patience(|| staging.complete()).map_err(Error::Engine)? {
-            Completed::Verified(verified) => {
+        match with_descriptor_retries(|| staging.complete()).map_err(Error::Engine)? {
+            StagingOutcome::VerifiedFiles(verified) => {
                 let staged = Some((Staged::new(verified, dir), manifest));
                 Ok(VerifiedSnapshot { checking: Some(checking), generation, staged, bytes })
             }
-            Completed::Damaged(staging, damaged) => {
+            StagingOutcome::Damaged(staging, damaged) => {
                 tracing::warn!(
                     path = %dir.path.display(),
                     ?damaged,
@@ -653,7 +653,7 @@ mod tests {
             area.write(generation, &chunk).unwrap();
         }
         let lacking = |operation| disk.inject(Fault::new(operation, Effect::Emfile).times(2));
-        let faults = [Operation::Look, Operation::Create].map(lacking);
+        let faults = [Operation::Metadata, Operation::Create].map(lacking);
         let (_staged, bytes) = area.finish_in_steps(generation).await.unwrap().take().unwrap();
         assert_eq!(bytes, header.total_bytes);
         assert!(faults.into_iter().all(|fault| disk.fault_struck(fault) == 2));

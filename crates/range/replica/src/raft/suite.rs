@@ -42,8 +42,8 @@ use crate::health::Health;
 use crate::leadership::{LastStamp, Leadership};
 use crate::options::Timings;
 use crate::peers::PeerAddress;
-use crate::split::Relatives;
-use crate::split::seed::{Seeder, Seeding};
+use crate::split::SplitHost;
+use crate::split::seed::{SeedAttempt, Seeder};
 
 const GROUP: GroupId = GroupId { range: RangeId(1), replica: ReplicaId(1000) };
 
@@ -149,7 +149,7 @@ impl Stores {
 /// The interface to the other half of a split, for a replica that never splits.
 struct NoSplits;
 
-impl Relatives for NoSplits {
+impl SplitHost for NoSplits {
     fn published_epoch(&self, _: RangeId) -> Option<holdfast_model::RangeEpoch> {
         None
     }
@@ -162,14 +162,14 @@ impl Relatives for NoSplits {
         false
     }
 
-    fn seed(&self, _: Seeding) -> holdfast_runtime::BoxFuture<'static, crate::Result<()>> {
+    fn seed(&self, _: SeedAttempt) -> holdfast_runtime::BoxFuture<'static, crate::Result<()>> {
         unreachable!("the suite has no splits")
     }
 }
 
 fn new_seeder(clock: Arc<dyn holdfast_env::Clock>) -> Seeder {
-    let (relatives, stop) = (Arc::new(NoSplits), holdfast_runtime::Tasks::new().stop_signal());
-    Seeder { relatives, group: GROUP, node: NodeId(1), clock, stop, is_open: Arc::default() }
+    let (split_host, stop) = (Arc::new(NoSplits), holdfast_runtime::Tasks::new().stop_signal());
+    Seeder { split_host, group: GROUP, node: NodeId(1), clock, stop, is_open: Arc::default() }
 }
 
 fn new_log(journal: &Arc<Journal>, health: &Arc<Health>) -> LogStore {

@@ -26,7 +26,7 @@ use tokio::sync::watch;
 
 use crate::admission::Admission;
 use crate::apply_stall::ApplyStall;
-use crate::contention::{Recheck, Waited};
+use crate::contention::{AuthRecheck, ClaimWaitResult};
 use crate::elections;
 #[cfg(doc)]
 use crate::error::Error;
@@ -160,8 +160,8 @@ impl Replica {
         deadline: Deadline,
     ) -> BoxFuture<'a, std::result::Result<Committed, ProposeError>> {
         Box::pin(async move {
-            let mut waited = Waited::default();
-            let always: &Recheck<'static> = &|_| Box::pin(async { true });
+            let mut waited = ClaimWaitResult::default();
+            let always: &AuthRecheck<'static> = &|_| Box::pin(async { true });
             let committed = self.inner.propose(command, deadline, &mut waited, always).await?;
             let partial = ProposeError::Unknown("only some items of the command were executed");
             waited.error.map_or(Ok(committed), |_| Err(partial))
@@ -177,8 +177,8 @@ impl Replica {
         &'a self,
         command: &'a Command,
         deadline: Deadline,
-        waited: &'a mut Waited,
-        recheck: &'a Recheck<'_>,
+        waited: &'a mut ClaimWaitResult,
+        recheck: &'a AuthRecheck<'_>,
     ) -> BoxFuture<'a, std::result::Result<Committed, ProposeError>> {
         Box::pin(self.inner.propose(command, deadline, waited, recheck))
     }
@@ -249,13 +249,13 @@ impl Replica {
 
     /// Refuses (or admits again) commands that add data to the range, because most of its replicas
     /// have no space. Commands that free space are still accepted.
-    pub fn refuse_growth(&self, refuse: bool) {
-        self.inner.proposer.refuse_growth(refuse);
+    pub fn reject_new_data(&self, refuse: bool) {
+        self.inner.proposer.reject_new_data(refuse);
     }
 
     /// Whether commands that add data to the range are refused here because there is no space.
-    pub fn refuses_growth(&self) -> bool {
-        self.inner.proposer.refuses_growth()
+    pub fn rejects_new_data(&self) -> bool {
+        self.inner.proposer.rejects_new_data()
     }
 
     /// Returns the reason why this replica stopped, if it did so by itself.
@@ -332,8 +332,8 @@ impl Replica {
 
     /// Whether the range is idle and has stopped its heartbeats (it *sleeps*), as far as this
     /// replica knows.
-    pub fn is_calm(&self) -> bool {
-        self.inner.sleep.is_calm()
+    pub fn is_quiescent(&self) -> bool {
+        self.inner.sleep.is_quiescent()
     }
 
     /// Stops or resumes the timers of this replica; the node calls this for every replica every
@@ -341,7 +341,7 @@ impl Replica {
     ///
     /// A follower that heard from its own group's leader a moment ago needs no election timer.
     /// Without a known leader it is never parked. A leader is parked only while it sleeps.
-    pub fn tend(&self) {
+    pub fn periodic_check(&self) {
         let info = self.inner.leadership.info();
         let is_heard = self.hears_leader(info.role);
         self.inner.leadership.note_heard(is_heard);

@@ -19,7 +19,7 @@ use holdfast_env::lock::Mutex;
 use holdfast_journal::{GroupId, Journal, LogPosition};
 use holdfast_kv::{Reader, StateMachine};
 use holdfast_model::RangeId;
-use holdfast_runtime::{BoxFuture, Tasks, apart, spawn_on};
+use holdfast_runtime::{BoxFuture, Tasks, out_of_line, spawn_on};
 use holdfast_watch::{Hub, ReplicaHistory, WatchHistory, WatchLimits};
 use tokio::sync::{mpsc, watch};
 
@@ -28,7 +28,7 @@ use crate::admission::Admission;
 use crate::apply_stall::ApplyStall;
 use crate::deps::Deps;
 use crate::error::{Error, Result};
-use crate::force::{self, Force};
+use crate::force::{self, ForcedRecovery};
 use crate::fork::ForkDetector;
 use crate::health::Health;
 use crate::leadership::Leadership;
@@ -51,7 +51,7 @@ use crate::raft::{RaftHandle, codec};
 use crate::renewals::{self, RenewalRequest, Renewals};
 use crate::rounds::{Confirmation, ReadRoundTask, ReadRounds};
 use crate::sleep::Sleep;
-use crate::split::child::{self, Heritage};
+use crate::split::child::{self, InheritedState};
 use crate::split::holds::SplitHolds;
 use crate::split::seed::{self, Seeder};
 use crate::{background, elections};
@@ -93,9 +93,9 @@ impl Replica {
     pub fn open_child(
         options: ReplicaOptions,
         deps: Deps,
-        heritage: Heritage,
+        inherited_state: InheritedState,
     ) -> BoxFuture<'static, Result<Self>> {
-        Self::open_with(options, deps, None, Some(heritage))
+        Self::open_with(options, deps, None, Some(inherited_state))
     }
 
     /// Opens a replica like [`Replica::open`], as the only member of its range, for disaster
@@ -109,7 +109,7 @@ impl Replica {
     pub fn open_forced(
         options: ReplicaOptions,
         deps: Deps,
-        force: Force,
+        force: ForcedRecovery,
     ) -> BoxFuture<'static, Result<Self>> {
         Self::open_with(options, deps, Some(force), None)
     }
@@ -117,8 +117,8 @@ impl Replica {
     fn open_with(
         options: ReplicaOptions,
         deps: Deps,
-        force: Option<Force>,
-        heritage: Option<Heritage>,
+        force: Option<ForcedRecovery>,
+        inherited_state: Option<InheritedState>,
     ) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
             options.validate()?;
@@ -129,8 +129,9 @@ impl Replica {
             let within = context.clone();
             let opening = async move {
                 let state = recover(&options, &deps, force).await?;
-                let replica = open_on_reactor(options, deps, state, within, heritage).await?;
-                if heritage.is_some_and(|heritage| heritage.campaigns) {
+                let replica =
+                    open_on_reactor(options, deps, state, within, inherited_state).await?;
+                if inherited_state.is_some_and(|inherited_state| inherited_state.campaigns) {
                     replica.inner.spawn(child::campaign_after_seed(replica.inner.clone()));
                 }
                 Ok(replica)
@@ -146,7 +147,7 @@ impl Replica {
 async fn recover(
     options: &ReplicaOptions,
     deps: &Deps,
-    force: Option<Force>,
+    force: Option<ForcedRecovery>,
 ) -> Result<(StateMachine, Arc<Health>)> {
     let state = open_state(deps).await?;
     let group = GroupId { range: options.range, replica: options.replica };
@@ -156,7 +157,7 @@ async fn recover(
     if let Some(force) = force {
         let applied = (state.applied().position, state.reader());
         force::append(force, (group, options.node), deps, applied, &health).await?;
-    } else if deps.relatives.has_empty_child(group) {
+    } else if deps.split_host.has_empty_child(group) {
         // The split must not be replayed yet, because its child may be opened later.
         let (journal, applied) = (deps.journal.clone(), state.applied().point.index.0);
         let deferred = deps.pool.run(move || seed::defer_split(&journal, group, applied)).await;
@@ -172,12 +173,12 @@ async fn open_on_reactor(
     deps: Deps,
     (state, health): (StateMachine, Arc<Health>),
     context: Arc<Context>,
-    heritage: Option<Heritage>,
+    inherited_state: Option<InheritedState>,
 ) -> Result<Replica> {
     let (config, reader) = (options.to_raft()?, state.reader());
     let group = GroupId { range: options.range, replica: options.replica };
-    let may_have_granted_lease = may_have_granted_lease(&deps.journal, group, heritage);
-    let leadership = new_leadership(&options, &deps, &state, &health, heritage);
+    let may_have_granted_lease = may_have_granted_lease(&deps.journal, group, inherited_state);
+    let leadership = new_leadership(&options, &deps, &state, &health, inherited_state);
     let progress = new_progress(&options, deps.watch_history.clone(), &reader, &leadership);
     let network = new_network(&options, &deps, &health, &leadership, &reader);
     let disk_wait = network.disk_wait.clone();
@@ -186,7 +187,7 @@ async fn open_on_reactor(
     let machine = new_machine(state, (&options, &deps), &progress, &health, &tasks, &network.tail);
     let (state, is_open) = (machine.state.clone(), machine.seeder.is_open.clone());
     let built =
-        apart(pin!(RaftHandle::build(options.replica, config, factory, log, machine))).await;
+        out_of_line(pin!(RaftHandle::build(options.replica, config, factory, log, machine))).await;
     let raft = built.map_err(|fatal| Error::Stopped(fatal.to_string()))?;
     let (rounds, reads) = ReadRounds::new(reader.clone());
     let (lease_rounds, lease_reads) = ReadRounds::new(reader.clone());
@@ -239,8 +240,13 @@ async fn open_on_reactor(
 }
 
 /// Whether a lease that the replica granted before it was opened may still be valid.
-fn may_have_granted_lease(journal: &Journal, group: GroupId, heritage: Option<Heritage>) -> bool {
-    let is_possible = heritage.is_none_or(|heritage| heritage.may_have_granted_lease);
+fn may_have_granted_lease(
+    journal: &Journal,
+    group: GroupId,
+    inherited_state: Option<InheritedState>,
+) -> bool {
+    let is_possible =
+        inherited_state.is_none_or(|inherited_state| inherited_state.may_have_granted_lease);
     // `defect!` is true only if a test enables a seeded bug, in which a restarted voter votes at
     // once.
     is_possible && journal.vote(group).is_some() && !defect!(VOTER_FORGETS_LEASE)
@@ -269,7 +275,7 @@ fn new_leadership(
     deps: &Deps,
     state: &StateMachine,
     health: &Arc<Health>,
-    heritage: Option<Heritage>,
+    inherited_state: Option<InheritedState>,
 ) -> Arc<Leadership> {
     let group = GroupId { range: options.range, replica: options.replica };
     let peers = deps.peers.clone();
@@ -283,7 +289,7 @@ fn new_leadership(
     let health = health.clone();
     let last_stamp = Box::new(move || log_store::last_stamp(&journal, group, &health));
     let leadership = Leadership::new(clock, options.node, timings, wall, last_stamp);
-    leadership.inherit(heritage.and_then(|heritage| heritage.time));
+    leadership.inherit(inherited_state.and_then(|inherited_state| inherited_state.time));
     leadership.note_voter(votes(&applied, options.replica) == Some(true));
     Arc::new(leadership)
 }
@@ -360,7 +366,7 @@ fn new_machine(
 ) -> Machine {
     progress.note_membership(&state.applied());
     let seeder = Seeder {
-        relatives: deps.relatives.clone(),
+        split_host: deps.split_host.clone(),
         group: GroupId { range: options.range, replica: options.replica },
         node: options.node,
         clock: deps.clock.clone(),
@@ -406,7 +412,7 @@ fn new_network(
         rounds: Default::default(),
         heartbeat_wanted: Default::default(),
         holds: PurgeHolds::default(),
-        split_holds: SplitHolds::new(deps.relatives.clone(), reader.clone()),
+        split_holds: SplitHolds::new(deps.split_host.clone(), reader.clone()),
         catch_ups: SnapshotCatchUps::default(),
         pace: PaceTracker::default(),
         traffic: Arc::default(),
@@ -435,7 +441,7 @@ fn new_proposer(
     let range = range_budget.clone();
     let node = node_budget.clone();
     let sample = move || {
-        if range.refuses_growth() || node.refuses_growth() {
+        if range.rejects_new_data() || node.rejects_new_data() {
             return Err(WriteStall::Full);
         }
         match journal.accepts_writes() {

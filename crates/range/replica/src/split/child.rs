@@ -35,7 +35,7 @@ pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
 /// The state that a child inherits when it is restarted for its seed.
 #[derive(Clone, Copy, Debug)]
-pub struct Heritage {
+pub struct InheritedState {
     /// The replicated clock, by which data expires, as the parent's replica on this node knows it.
     pub(crate) time: Option<LeaderTime>,
     /// Whether that parent leads, in which case the child campaigns at once.
@@ -66,7 +66,7 @@ impl ReplicaState {
     /// even after the seed.
     pub(crate) fn awaits_seed(&self) -> bool {
         self.is_empty_child()
-            && self.network.split_holds.relatives.expects_seed(self.group)
+            && self.network.split_holds.split_host.expects_seed(self.group)
             && !self.seed_deadline.get_or_init(|| Deadline::after(SEED_AWAITED_MAX)).has_passed()
     }
 }

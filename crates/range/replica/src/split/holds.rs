@@ -23,7 +23,7 @@ use holdfast_env::defect;
 use holdfast_kv::Reader;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::Relatives;
+use super::SplitHost;
 use crate::error::{Error, Result};
 use crate::membership::refused;
 use crate::raft::tail::LogTail;
@@ -35,7 +35,7 @@ pub(crate) type ChangePermit = OwnedSemaphorePermit;
 /// The state from which the restrictions of one replica follow.
 pub(crate) struct SplitHolds {
     /// Access to the node's cluster map.
-    pub(crate) relatives: Arc<dyn Relatives>,
+    pub(crate) split_host: Arc<dyn SplitHost>,
     reader: Reader,
     /// The single [`ChangePermit`].
     changes: Arc<Semaphore>,
@@ -45,9 +45,9 @@ pub(crate) struct SplitHolds {
 }
 
 impl SplitHolds {
-    pub(crate) fn new(relatives: Arc<dyn Relatives>, reader: Reader) -> Self {
+    pub(crate) fn new(split_host: Arc<dyn SplitHost>, reader: Reader) -> Self {
         let changes = Arc::new(Semaphore::new(1));
-        Self { relatives, reader, changes, published_at: AtomicU64::new(u64::MAX) }
+        Self { split_host, reader, changes, published_at: AtomicU64::new(u64::MAX) }
     }
 
     /// Whether this replica has applied a split that the node's map lacks. The range's epoch
@@ -56,7 +56,7 @@ impl SplitHolds {
         let has_split = self.reader.lineage().child.is_some();
         has_split
             && self.reader.range_config().is_some_and(|config| {
-                self.relatives
+                self.split_host
                     .published_epoch(config.range)
                     .is_none_or(|epoch| epoch < config.epoch)
             })

@@ -43,7 +43,7 @@ use holdfast_kv::{LogPosition, Outcome};
 use holdfast_model::{RangeDescriptor, RangeEpoch, RangeId};
 use holdfast_runtime::{BoxFuture, Deadline, sleep};
 
-use self::seed::Seeding;
+use self::seed::SeedAttempt;
 use crate::error::{Error, ProposeError, Result};
 use crate::membership::refused;
 use crate::raft::codec;
@@ -65,7 +65,7 @@ const FLUSH_AHEAD_BYTES_MIN: u64 = 1 << 20;
 const FLUSH_POLL: Duration = Duration::from_millis(2);
 
 /// The other replicas of the node, and its map, as far as a split needs them.
-pub trait Relatives: Send + Sync + 'static {
+pub trait SplitHost: Send + Sync + 'static {
     /// Returns the epoch of `range` in the node's published map; `None` if the map lacks the range.
     fn published_epoch(&self, range: RangeId) -> Option<RangeEpoch>;
 
@@ -81,7 +81,7 @@ pub trait Relatives: Send + Sync + 'static {
     ///
     /// # Errors
     /// The child may still be empty. The parent tries again, unless its own engine has failed.
-    fn seed(&self, seeding: Seeding) -> BoxFuture<'static, Result<()>>;
+    fn seed(&self, seeding: SeedAttempt) -> BoxFuture<'static, Result<()>>;
 }
 
 impl Replica {
@@ -105,7 +105,7 @@ impl Replica {
 
     /// Whether this replica has applied an entry that its range has committed since a split created
     /// the range. False if no split did.
-    pub fn has_committed_since_birth(&self) -> bool {
+    pub fn has_committed_since_split(&self) -> bool {
         let applied = *self.inner.progress.applied.borrow();
         // `birth` is the `Split` entry that created the range.
         self.inner.reader.lineage().birth.is_some_and(|birth| applied > birth.index.0)
@@ -166,7 +166,7 @@ impl Replica {
         }
         inner.check_published()?;
         // The seed needs a flush, and the range could not apply deletions while it waits for one.
-        if inner.admission.refuses_growth() || inner.journal.is_disk_full() {
+        if inner.admission.rejects_new_data() || inner.journal.is_disk_full() {
             return Err(refused("the range is out of disk space"));
         }
         // `defect!` is true only if a test enables a seeded bug, in which a split ignores a change

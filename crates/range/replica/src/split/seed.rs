@@ -20,17 +20,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use holdfast_env::{Clock, defect, with_patience};
+use holdfast_env::{Clock, defect, with_descriptor_retries};
 use holdfast_journal::{GroupId, Journal};
-use holdfast_kv::{LogEntry, ReadPoint, Seed};
-use holdfast_lsm::{Engine, Verified};
+use holdfast_kv::{LogEntry, ReadPoint, SplitSeed};
+use holdfast_lsm::{Engine, VerifiedFiles};
 use holdfast_model::{
     NodeId, RangeDescriptor, RangeEpoch, RangeId, ReplicaDescriptor, ReplicaId, ReplicaRole, Term,
 };
 use holdfast_runtime::{Backoff, Deadline, Pool, Stop, sleep, stall_point};
 
-use super::child::Heritage;
-use super::{FLUSH_POLL, Relatives};
+use super::child::InheritedState;
+use super::{FLUSH_POLL, SplitHost};
 use crate::error::{Error, Result};
 use crate::leadership::Leadership;
 use crate::raft::codec;
@@ -53,7 +53,7 @@ pub(crate) const SEARCH_BYTES_MAX: u64 = 4 << 20;
 /// The services that the parent's state machine needs to seed a child.
 pub(crate) struct Seeder {
     /// Finds and seeds the child's replica on this node.
-    pub(crate) relatives: Arc<dyn Relatives>,
+    pub(crate) split_host: Arc<dyn SplitHost>,
     /// The parent's range and replica IDs.
     pub(crate) group: GroupId,
     pub(crate) node: NodeId,
@@ -64,10 +64,10 @@ pub(crate) struct Seeder {
 }
 
 /// One attempt to seed a child.
-pub struct Seeding {
+pub struct SeedAttempt {
     /// The changes of metadata, such as the bounds of the range, that turn the parent's state into
     /// the child's.
-    seed: Seed,
+    seed: SplitSeed,
     range: RangeDescriptor,
     parent: GroupId,
     child: GroupId,
@@ -88,7 +88,7 @@ pub struct Seeding {
 /// Links to the files of a parent, beside the engine of its child. Dropping this removes them.
 pub struct StagedSeed {
     /// The staged links, which are durable and verified.
-    files: Verified,
+    files: VerifiedFiles,
     dir: StagingDir,
     /// The parent's clock (by which data expires), from which the child continues.
     time: Option<LeaderTime>,
@@ -140,16 +140,16 @@ impl Machine {
 
     async fn try_seed(&self, entry: &LogEntry) -> Result<()> {
         match self.seeding(entry).await? {
-            Some(seeding) => self.seeder.relatives.seed(seeding).await,
+            Some(seeding) => self.seeder.split_host.seed(seeding).await,
             None => Ok(()),
         }
     }
 
     /// Returns an attempt; `None` if the `Split` will be refused, or has no child on this node.
-    pub(crate) async fn seeding(&self, entry: &LogEntry) -> Result<Option<Seeding>> {
+    pub(crate) async fn seeding(&self, entry: &LogEntry) -> Result<Option<SeedAttempt>> {
         let (state, next) = (self.state.clone(), entry.clone());
-        // `with_patience` lets the read wait for a file descriptor if none is free.
-        let read = move || with_patience(|| state.with(|state| state.seed(&next)));
+        // `with_descriptor_retries` lets the read wait for a file descriptor if none is free.
+        let read = move || with_descriptor_retries(|| state.with(|state| state.seed(&next)));
         let seed = self.pool.run(read).await.map_err(stopped)?.map_err(stopped)?;
         let Some(seed) = seed.map_err(Error::Machine)? else { return Ok(None) };
         let own = seed.split.replicas.iter().find(|replica| replica.node == self.seeder.node.0);
@@ -157,7 +157,7 @@ impl Machine {
         else {
             return Ok(None);
         };
-        Ok(Some(Seeding {
+        Ok(Some(SeedAttempt {
             seed,
             parent: self.seeder.group,
             child: GroupId { range: range.id, replica },
@@ -174,7 +174,7 @@ impl Machine {
     }
 
     /// Returns the range that `seed` creates.
-    fn child(&self, seed: &Seed) -> Option<RangeDescriptor> {
+    fn child(&self, seed: &SplitSeed) -> Option<RangeDescriptor> {
         let config = self.reader.range_config()?;
         let replicas = seed.split.replicas.iter().map(|replica| ReplicaDescriptor {
             id: ReplicaId(replica.id),
@@ -194,7 +194,7 @@ impl Machine {
     }
 }
 
-impl Seeding {
+impl SeedAttempt {
     /// Returns the replica that seeds.
     pub fn parent(&self) -> GroupId {
         self.parent
@@ -219,8 +219,9 @@ impl Seeding {
         self.stop.or(self.flush()).await.ok_or_else(|| stopped("it is stopping"))??;
         stall_point("parent links its files").await;
         let dir = child.inner.staging.new_dir(child.inner.entropy.u64());
-        let (engine, Seed { batch, point, .. }) = (self.engine.clone(), self.seed);
-        let link = move || (with_patience(|| engine.stage_links(&dir.path, batch, point)), dir);
+        let (engine, SplitSeed { batch, point, .. }) = (self.engine.clone(), self.seed);
+        let link =
+            move || (with_descriptor_retries(|| engine.stage_links(&dir.path, batch, point)), dir);
         let (files, dir) = self.pool.run(link).await.map_err(stopped)?;
         // A parent that was stopped no longer pauses, and a reopened one may have changed the
         // engine.
@@ -264,7 +265,7 @@ impl StagedSeed {
     /// Stops `child` and switches its engine to the seed, unless it has data by then. Whatever the
     /// result, the caller must pass the returned state to [`Replica::open_child`]. After `Ok` the
     /// child's data is durable, so the parent need not wait for that.
-    pub async fn install(self, child: &Replica) -> (Result<()>, Heritage) {
+    pub async fn install(self, child: &Replica) -> (Result<()>, InheritedState) {
         stall_point("node stops an empty child").await;
         let inner = &child.inner;
         let (time, campaigns) = (self.time, self.is_parent_leader);
@@ -275,8 +276,9 @@ impl StagedSeed {
             has_heard || inner.may_have_granted_lease && !inner.may_campaign();
         let is_seeded = matches!(switched, Ok(true));
         let time = if is_seeded { time } else { None };
-        let heritage = Heritage { time, campaigns: campaigns && is_seeded, may_have_granted_lease };
-        (switched.map(drop), heritage)
+        let inherited_state =
+            InheritedState { time, campaigns: campaigns && is_seeded, may_have_granted_lease };
+        (switched.map(drop), inherited_state)
     }
 
     /// Returns whether the engine was switched.
@@ -297,7 +299,8 @@ impl StagedSeed {
         }
         let (engine, journal_position) = (inner.engine.clone(), inner.journal.durable());
         let Self { files, dir, .. } = self;
-        let switch = move || (with_patience(|| engine.switch_to(&files, journal_position)), dir).0;
+        let switch =
+            move || (with_descriptor_retries(|| engine.switch_to(&files, journal_position)), dir).0;
         inner.pool.run(switch).await.map_err(stopped)?.map_err(Error::Engine)?;
         holdfast_env::sometimes!(CHILD_SEEDED);
         Ok(true)

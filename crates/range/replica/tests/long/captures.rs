@@ -23,7 +23,7 @@ async fn replicas_are_equal_after_any_entry_while_the_range_is_written() {
         for captured in join_all(asked).await {
             let mut digester = captured.expect("the entry is applied");
             assert_eq!(digester.index(), index);
-            digests.push(digester.read_on(usize::MAX).unwrap().expect("all of it"));
+            digests.push(digester.read_more(usize::MAX).unwrap().expect("all of it"));
         }
         assert!(digests.windows(2).all(|pair| pair[0] == pair[1]), "round {round}: {digests:?}");
     }

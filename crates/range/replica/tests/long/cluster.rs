@@ -17,8 +17,8 @@ use holdfast_model::{
     ClusterId, History, KeyspaceId, NodeId, RangeEpoch, RangeId, ReplicaId, Span,
 };
 use holdfast_replica::{
-    Admission, AppendBatcher, ApplyPools, Committed, Deps, FatalHook, Force, Peers, ProposeError,
-    ReadError, ReadLevel, ReadRequest, Replica, ReplicaOptions, Role, WatchHistory,
+    Admission, AppendBatcher, ApplyPools, Committed, Deps, FatalHook, ForcedRecovery, Peers,
+    ProposeError, ReadError, ReadLevel, ReadRequest, Replica, ReplicaOptions, Role, WatchHistory,
 };
 use holdfast_runtime::{Deadline, Handle, Pool, sleep, spawn, timeout};
 use holdfast_wire::peer::v1::SharedHeartbeat;
@@ -286,7 +286,7 @@ impl Cluster {
         id: NodeId,
         replica: ReplicaId,
         disk: SimDisk,
-        force: Option<Force>,
+        force: Option<ForcedRecovery>,
     ) -> holdfast_replica::Result<()> {
         let clock = self.clocks.get(&id).unwrap_or(&self.clock).clone();
         let peers = Arc::new(End::of(&self.net, id, clock.clone()));
@@ -403,7 +403,7 @@ impl Cluster {
         const STEP: Duration = Duration::from_millis(50);
         for step in 0..time.as_millis() / STEP.as_millis() {
             if step % 2 == 0 {
-                self.nodes.values().for_each(|node| node.replica.tend());
+                self.nodes.values().for_each(|node| node.replica.periodic_check());
             }
             if step % 5 == 0 {
                 self.nodes.values().for_each(|node| self.share_heartbeats(node));
@@ -491,7 +491,7 @@ fn make_home(disk: &SimDisk) -> std::io::Result<()> {
 
 /// Opens journal, engine and replica on `disk`.
 pub async fn open_node(
-    (options, force): (ReplicaOptions, Option<Force>),
+    (options, force): (ReplicaOptions, Option<ForcedRecovery>),
     disk: SimDisk,
     segment_bytes: u64,
     clock: Arc<VirtualClock>,
@@ -528,7 +528,7 @@ pub async fn open_node(
         append_batcher: landings[0].clone(),
         engine: engine.clone(),
         peers,
-        relatives: family.clone(),
+        split_host: family.clone(),
         clock,
         entropy,
         disk: any_disk,

@@ -5,11 +5,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_kv::command::{
     APPLY_VERSION, Attempt, Configure, Decide, Finish, Get, LeaseGrant, LeaseRevoke, Prepare, Put,
-    SessionOpen, Share, Txn, TxnOperation, TxnStep, Vote,
+    SessionOpen, Txn, TxnOperation, TxnShare, TxnStep, Vote,
 };
 use holdfast_kv::{Claims, Command, Outcome, ReadPoint, Refusal};
 use holdfast_model::{ClientId, History, KeyspaceId, LeaseId, RangeEpoch, Span, position};
-use holdfast_replica::{ClaimWait, Committed, ProposeError, ReadError, Recheck, Waited};
+use holdfast_replica::{
+    AuthRecheck, ClaimWait, ClaimWaitResult, Committed, ProposeError, ReadError,
+};
 use holdfast_runtime::{Deadline, JoinHandle, sleep, spawn};
 
 use crate::cluster::{Cluster, Node, RANGE, deadline, elect_late, put, put_operation};
@@ -20,9 +22,9 @@ const SECOND: Duration = Duration::from_secs(1);
 
 type Proposed = JoinHandle<Result<Committed, ProposeError>>;
 
-fn share(operation: TxnOperation) -> Share {
+fn share(operation: TxnOperation) -> TxnShare {
     let txn = Txn { success: vec![TxnStep { operation: Some(operation) }], ..Txn::default() };
-    Share { txn, success_steps: vec![0], ..Share::default() }
+    TxnShare { txn, success_steps: vec![0], ..TxnShare::default() }
 }
 
 fn write(key: &'static str) -> TxnOperation {
@@ -77,7 +79,7 @@ async fn queue(node: &Node, command: Command) -> Proposed {
     proposed
 }
 
-async fn gives_way(node: &Node, command: Command) -> bool {
+async fn must_abort(node: &Node, command: Command) -> bool {
     node.replica.propose(&command, deadline()).await == Err(ProposeError::GaveWay)
 }
 
@@ -104,7 +106,7 @@ async fn writes_wait_outside_the_log_and_continue_in_order_of_arrival() {
     for _ in 0..20 {
         writes.push(queue(leader, put("a", "later")).await);
     }
-    assert!(gives_way(leader, prepare(1, "a")).await, "even an older attempt lets writes pass");
+    assert!(must_abort(leader, prepare(1, "a")).await, "even an older attempt lets writes pass");
     assert_eq!(index(leader), before);
     cluster.put("other", "value").await;
     let mut last = cluster.propose(&finish(5, Some(true))).await.point.revision;
@@ -137,8 +139,8 @@ async fn batch_keeps_its_order_per_key_and_times_out_per_item() {
     cluster.propose(&prepare(6, "b")).await;
     let items = [("a", "1"), ("b", "1"), ("c", "1"), ("b", "2")];
     let batch = Command::batch(items.map(|(key, value)| put_operation(key, value)));
-    let mut waited = Waited::default();
-    let always: &Recheck<'_> = &|_| Box::pin(async { true });
+    let mut waited = ClaimWaitResult::default();
+    let always: &AuthRecheck<'_> = &|_| Box::pin(async { true });
     let proposed =
         leader.replica.propose_items(&batch, Deadline::after(SECOND), &mut waited, always);
     let abort = async {
@@ -162,9 +164,9 @@ async fn command_is_checked_against_the_state_after_its_wait() {
         let leader = cluster.leader().await;
         let reader = leader.replica.reader();
         let before = reader.point().revision;
-        let is_unchanged: &Recheck<'_> =
+        let is_unchanged: &AuthRecheck<'_> =
             &|_| Box::pin(std::future::ready(reader.point().revision == before));
-        let mut waited = Waited::default();
+        let mut waited = ClaimWaitResult::default();
         let proposed =
             leader.replica.propose_items(&command, deadline(), &mut waited, is_unchanged);
         let commit = async {
@@ -210,8 +212,8 @@ async fn older_attempts_wait_and_younger_ones_give_way_without_an_entry() {
     let cluster = claimed().await;
     let leader = cluster.leader().await;
     let before = index(leader);
-    assert!(gives_way(leader, prepare(6, "a")).await);
-    assert!(gives_way(leader, decide(leader, 7, "a")).await);
+    assert!(must_abort(leader, prepare(6, "a")).await);
+    assert!(must_abort(leader, decide(leader, 7, "a")).await);
     let older = queue(leader, prepare(4, "a")).await;
     let oldest = queue(leader, decide(leader, 3, "a")).await;
     assert_eq!(index(leader), before);
@@ -230,7 +232,7 @@ async fn abort_cancels_a_prepare_that_is_queued_or_late() {
         cluster.propose(&finish(id, None)).await;
     }
     assert_eq!(queued.await.unwrap(), Err(ProposeError::GaveWay));
-    assert!(gives_way(leader, prepare(3, "a")).await);
+    assert!(must_abort(leader, prepare(3, "a")).await);
     assert!(!leader.replica.reader().has_parts());
     cluster.end().await;
 }
@@ -246,7 +248,7 @@ async fn overlapping_readers_of_a_leased_key_do_not_starve_its_revoke() {
     cluster.propose(&reading(10)).await;
     let revoke = queue(leader, Command::single(LeaseRevoke { id })).await;
     for id in 10..20 {
-        gives_way(leader, reading(id + 1)).await;
+        must_abort(leader, reading(id + 1)).await;
         cluster.propose(&finish(id, Some(true))).await;
         sleep(MOMENT).await;
     }
@@ -259,20 +261,20 @@ async fn overlapping_readers_of_a_leased_key_do_not_starve_its_revoke() {
 async fn read_respects_later_claims_and_queues_at_the_leader_after_two_waits() {
     let cluster = claimed().await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
-    let weak = scan(follower, ClaimWait::FoundFirst).await;
+    let weak = scan(follower, ClaimWait::InitialOnly).await;
     let at_follower = scan(follower, ClaimWait::All).await;
     let at_leader = scan(leader, ClaimWait::All).await;
     for (id, key) in [(6, "b"), (7, "c")] {
         assert_eq!(weak.is_finished(), id == 7);
-        assert!(!gives_way(leader, prepare(id, key)).await);
+        assert!(!must_abort(leader, prepare(id, key)).await);
         cluster.propose(&finish(id - 1, Some(true))).await;
         cluster.settle().await;
         sleep(MOMENT).await;
     }
     weak.await.unwrap().unwrap();
     assert!(matches!(at_follower.await.unwrap(), Err(ReadError::NotLeader { leader: Some(_) })));
-    assert!(gives_way(leader, prepare(8, "d")).await);
-    assert!(!gives_way(leader, prepare(9, "z")).await);
+    assert!(must_abort(leader, prepare(8, "d")).await);
+    assert!(!must_abort(leader, prepare(9, "z")).await);
     let finished = cluster.propose(&finish(7, Some(true))).await.point;
     assert_eq!(at_leader.await.unwrap().unwrap().revision, finished.revision);
     cluster.end().await;
@@ -284,7 +286,7 @@ async fn read_of_several_ranges_waits_for_a_later_claim_on_an_overdue_key() {
     let leader = cluster.leader().await;
     let mortal = Put { key: "b".into(), ttl_ms: 1_000, ..Put::default() };
     cluster.propose(&Command::single(mortal)).await;
-    let read = scan(leader, ClaimWait::FoundFirst).await;
+    let read = scan(leader, ClaimWait::InitialOnly).await;
     cluster.propose(&prepare(6, "b")).await;
     cluster.pass(SECOND + MOMENT).await;
     cluster.propose(&finish(5, None)).await;
@@ -299,7 +301,7 @@ async fn read_of_several_ranges_waits_for_a_later_claim_on_an_overdue_key() {
 async fn finish_passes_a_full_disk_and_a_full_budget() {
     let cluster = claimed().await;
     let leader = cluster.leader().await;
-    leader.replica.refuse_growth(true);
+    leader.replica.reject_new_data(true);
     for command in [prepare(6, "b"), decide(leader, 7, "c")] {
         assert_eq!(leader.replica.propose(&command, deadline()).await, Err(ProposeError::DiskFull));
     }

@@ -535,7 +535,7 @@ async fn parked_followers_stay_followers_and_wake_when_the_leader_falls_silent()
     cluster.put("k", "v").await;
     let leader = cluster.leader().await.id();
     for _ in 0..30 {
-        cluster.nodes.values().for_each(|node| node.replica.tend());
+        cluster.nodes.values().for_each(|node| node.replica.periodic_check());
         sleep(Duration::from_millis(100)).await;
     }
     for node in cluster.nodes.values() {
@@ -545,7 +545,7 @@ async fn parked_followers_stay_followers_and_wake_when_the_leader_falls_silent()
     cluster.crash(leader, 0).await;
     let mut elected = false;
     for _ in 0..40 {
-        cluster.nodes.values().for_each(|node| node.replica.tend());
+        cluster.nodes.values().for_each(|node| node.replica.periodic_check());
         elected |= cluster.nodes.values().any(|node| node.is_leader());
         sleep(Duration::from_millis(100)).await;
     }
@@ -694,7 +694,7 @@ async fn what_a_deposed_leader_says_keeps_nobody_from_campaigning() {
             let append = peer::AppendRequest { vote, ..Default::default() };
             let answer = replica.handle_heartbeat(append).await.unwrap();
             assert_eq!(answer.kind(), peer::append_response::Kind::HigherVote);
-            replica.tend();
+            replica.periodic_check();
             sleep(Duration::from_millis(50)).await;
         }
     });
@@ -716,12 +716,12 @@ async fn a_replica_that_was_just_opened_does_not_count_as_cut_off() {
     let opened = &cluster.nodes[&follower].replica;
     // Its clock shows a quarter of an hour, and it has heard from no leader since it was opened.
     sleep(Duration::from_millis(100)).await;
-    opened.tend();
+    opened.periodic_check();
     assert!(*opened.led_watch().borrow());
     assert_eq!(opened.replication_state(), ReplicationState::Current);
     assert!(!opened.is_led(), "the leader that it remembers may be gone");
     sleep(Duration::from_secs(5)).await;
-    opened.tend();
+    opened.periodic_check();
     assert!(!*opened.led_watch().borrow());
     assert_eq!(opened.replication_state(), ReplicationState::CutOff);
 }
@@ -737,7 +737,7 @@ async fn a_replica_that_is_cut_off_does_not_take_its_range_for_led() {
         cluster.leader_among(|id| id != alone).await;
         sleep(Duration::from_secs(5)).await;
         for node in cluster.nodes.values() {
-            node.replica.tend();
+            node.replica.periodic_check();
             let is_led = node.replica.is_led();
             assert_eq!(is_led, node.id() != alone, "{}", node.id());
             assert_eq!(*node.replica.led_watch().borrow(), is_led);

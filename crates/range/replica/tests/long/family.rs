@@ -9,7 +9,9 @@ use holdfast_env::lock::Mutex;
 use holdfast_journal::Journal;
 use holdfast_lsm::{Engine, EngineOptions, Shared, SharedOptions};
 use holdfast_model::{NodeId, RangeEpoch, RangeId, ReplicaId};
-use holdfast_replica::{Deps, Error, GroupId, Relatives, Replica, ReplicaOptions, Result, Seeding};
+use holdfast_replica::{
+    Deps, Error, GroupId, Replica, ReplicaOptions, Result, SeedAttempt, SplitHost,
+};
 use holdfast_runtime::{BoxFuture, spawn};
 
 use crate::net::Net;
@@ -76,7 +78,7 @@ impl Family {
     }
 }
 
-impl Relatives for Family {
+impl SplitHost for Family {
     fn published_epoch(&self, _: RangeId) -> Option<RangeEpoch> {
         *self.published.lock()
     }
@@ -89,7 +91,7 @@ impl Relatives for Family {
         !self.is_skipped.load(Ordering::Relaxed)
     }
 
-    fn seed(&self, seeding: Seeding) -> BoxFuture<'static, Result<()>> {
+    fn seed(&self, seeding: SeedAttempt) -> BoxFuture<'static, Result<()>> {
         let (slot, net) = (self.child.clone(), self.net.lock().clone());
         let child = slot.lock().clone();
         let is_closed = child.is_none() && self.had_empty_child;
@@ -101,9 +103,9 @@ impl Relatives for Family {
             let Some((child, deps)) = child.filter(|(child, _)| child.is_empty()) else {
                 return Ok(());
             };
-            let (seeded, heritage) = seeding.stage(&child).await?.install(&child).await;
+            let (seeded, inherited_state) = seeding.stage(&child).await?.install(&child).await;
             let child =
-                Replica::open_child(child.options().clone(), deps.clone(), heritage).await?;
+                Replica::open_child(child.options().clone(), deps.clone(), inherited_state).await?;
             net.upgrade().inspect(|net| net.attach(&child));
             *slot.lock() = Some((child, deps));
             seeded

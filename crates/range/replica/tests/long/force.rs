@@ -7,15 +7,15 @@ use holdfast_env::sim::SimDisk;
 use holdfast_kv::command::Advance;
 use holdfast_kv::{Command, LogPosition};
 use holdfast_model::{NodeId, ReplicaId, Revision};
-use holdfast_replica::{Force, GroupId, ReadLevel, highest_term};
+use holdfast_replica::{ForcedRecovery, GroupId, ReadLevel, highest_term};
 use holdfast_runtime::{sleep, spawn};
 
 use crate::cluster::{Cluster, RANGE, configure, deadline, put, read};
 
 const FLOOR: Revision = Revision(1_700_000_000_000_000);
 
-fn force(term: u64) -> Force {
-    Force {
+fn force(term: u64) -> ForcedRecovery {
+    ForcedRecovery {
         term,
         commands: vec![Command::single(Advance {
             floor: FLOOR.0,

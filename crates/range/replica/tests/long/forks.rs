@@ -206,7 +206,7 @@ async fn a_fork_is_detected_in_a_sleeping_range_and_again_after_a_restart() {
     let Fork { mut cluster, mut witness, .. } = fork(SHAPE).await;
     for _ in 0..2 {
         cluster.pass(Duration::from_secs(10)).await;
-        assert!(cluster.leader().await.replica.is_calm());
+        assert!(cluster.leader().await.replica.is_quiescent());
         boot(&mut cluster, WITNESS, witness).await;
         cluster.pass(Duration::from_secs(10)).await;
         assert_eq!(forked(&cluster), [WITNESS]);

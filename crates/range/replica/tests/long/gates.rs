@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use holdfast_kv::command::Mark;
 use holdfast_replica::{
-    Committed, Gate, MarkError, PROPOSALS_WAITING_MAX, PendingMark, ProposeError, ReadLevel,
+    Committed, CutGate, MarkError, PROPOSALS_WAITING_MAX, PendingMark, ProposeError, ReadLevel,
 };
 use holdfast_runtime::{Deadline, JoinHandle, sleep, spawn, timeout};
 
@@ -15,7 +15,7 @@ const LONG: Duration = Duration::from_secs(60);
 /// Time in which a write commits unless something holds it back.
 const MOMENT: Duration = Duration::from_millis(100);
 
-async fn close(node: &Node, gate: &Gate) -> PendingMark {
+async fn close(node: &Node, gate: &CutGate) -> PendingMark {
     let mark = Mark { holder: "nightly".into(), cut: 7, keep_ms: 3_600_000, retain_cut: 0 };
     node.replica.close_gate(gate, mark).await.unwrap()
 }
@@ -30,7 +30,7 @@ async fn closed_gate_holds_back_writes_but_not_reads_and_the_mark_comes_first() 
     let cluster = Cluster::start(3).await;
     let before = cluster.put("before", "value").await;
     let leader = cluster.leader().await;
-    let gate = Gate::new(LONG);
+    let gate = CutGate::new(LONG);
     let mark = close(leader, &gate).await;
     let later = write(leader, "later");
     sleep(MOMENT).await;
@@ -56,7 +56,7 @@ async fn only_a_settled_mark_reports_the_state_that_reads_saw_before_the_open() 
         cluster.isolate(leader.id(), true);
         let _in_flight = write(leader, "earlier");
         sleep(Duration::from_millis(5)).await;
-        let gate = Gate::new(LONG);
+        let gate = CutGate::new(LONG);
         let mut mark = close(leader, &gate).await;
         cluster.isolate(leader.id(), false);
         if settles {
@@ -88,7 +88,7 @@ async fn mark_keeps_its_place_while_the_packer_waits_for_its_pipeline() {
         earlier.push(write(leader, key));
         sleep(Duration::from_millis(5)).await;
     }
-    let gate = Gate::new(Duration::from_millis(10));
+    let gate = CutGate::new(Duration::from_millis(10));
     let mark = close(leader, &gate).await;
     let later = write(leader, "later");
     gate.open();
@@ -108,7 +108,7 @@ async fn mark_keeps_its_place_while_the_packer_waits_for_its_pipeline() {
 async fn gate_that_opens_by_itself_marks_nothing() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
-    let gate = Gate::new(Duration::from_millis(10));
+    let gate = CutGate::new(Duration::from_millis(10));
     let mark = close(leader, &gate).await;
     timeout(MOMENT, write(leader, "later")).await.unwrap().unwrap().unwrap();
 
@@ -122,7 +122,7 @@ async fn gate_that_opens_by_itself_marks_nothing() {
 async fn abandoned_gate_releases_writes_at_once() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
-    let gate = Gate::new(LONG);
+    let gate = CutGate::new(LONG);
     let mark = close(leader, &gate).await;
     let later = write(leader, "later");
     drop(gate);
@@ -136,10 +136,10 @@ async fn sleeping_range_is_marked_however_late_its_gate_opens() {
     let cluster = Cluster::start(3).await;
     let last = cluster.put("key", "value").await;
     let leader = cluster.leader().await;
-    let gate = Gate::new(Duration::from_millis(10));
+    let gate = CutGate::new(Duration::from_millis(10));
     let mark = close(leader, &gate).await;
     cluster.pass(Duration::from_secs(6)).await;
-    assert!(leader.replica.is_calm());
+    assert!(leader.replica.is_quiescent());
 
     gate.open();
     assert_eq!(mark.committed(deadline()).await.unwrap().revision, last.point.revision);
@@ -150,7 +150,7 @@ async fn sleeping_range_is_marked_however_late_its_gate_opens() {
 async fn leader_that_is_elected_again_marks_nothing() {
     let cluster = Cluster::start(3).await;
     let (leader, other) = (cluster.leader().await, cluster.follower().await);
-    let gate = Gate::new(LONG);
+    let gate = CutGate::new(LONG);
     let refused = other.replica.close_gate(&gate, Mark::default()).await;
     assert_eq!(refused.unwrap_err(), MarkError::LeaderChanged);
     let mark = close(leader, &gate).await;
@@ -171,7 +171,7 @@ async fn deposed_leader_reports_no_mark() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     cluster.isolate(leader.id(), true);
-    let gate = Gate::new(LONG);
+    let gate = CutGate::new(LONG);
     let mark = close(leader, &gate).await;
     // This write is acknowledged before the open, and would be missing from the cut.
     cluster.propose_without(leader.id(), &put("earlier", "value")).await;
@@ -186,7 +186,7 @@ async fn overlapping_cuts_each_keep_their_place_also_behind_a_full_queue() {
     let cluster = Cluster::start(1).await;
     let start = cluster.put("before", "value").await.point.revision;
     let leader = cluster.leader().await;
-    let (first, second) = (Gate::new(LONG), Gate::new(LONG));
+    let (first, second) = (CutGate::new(LONG), CutGate::new(LONG));
     let first_mark = close(leader, &first).await;
     sleep(MOMENT).await;
     let between: Vec<_> = (0..PROPOSALS_WAITING_MAX).map(|_| write(leader, "key")).collect();

@@ -8,7 +8,7 @@ use holdfast_env::sim::SimDisk;
 use holdfast_kv::LogPosition;
 use holdfast_model::{KeyspaceId, NodeId, RangeDescriptor, RangeEpoch, ReplicaId, Span};
 use holdfast_replica::{
-    Error, GroupId, Hosted, MembershipInfo, ReadError, ReadLevel, Replica, ReplicationState,
+    Error, GroupId, HostedReplica, MembershipInfo, ReadError, ReadLevel, Replica, ReplicationState,
 };
 use holdfast_runtime::{sleep, timeout};
 use holdfast_wire::system::v1::ReplicaDescriptor;
@@ -39,8 +39,8 @@ fn is_refused(changed: &Result<(), Error>) -> bool {
 }
 
 /// Returns the replica of `node` as the rest of the node sees it.
-fn hosted(node: &Node) -> Hosted {
-    Hosted {
+fn hosted(node: &Node) -> HostedReplica {
+    HostedReplica {
         group: GroupId { range: RANGE, replica: node.replica_id() },
         descriptor: ReplicaDescriptor::default(),
         range: RangeDescriptor {
@@ -189,16 +189,16 @@ async fn only_a_voter_that_hears_its_leader_answers_for_its_range() {
     cluster.boot(node, replica, SimDisk::new()).await.unwrap();
     let newcomer = &cluster.nodes[&node];
     let state = || {
-        newcomer.replica.tend();
+        newcomer.replica.periodic_check();
         newcomer.replica.replication_state()
     };
-    assert_eq!(state(), ReplicationState::Outside, "no leader knows it yet");
+    assert_eq!(state(), ReplicationState::Ineligible, "no leader knows it yet");
     let leader = &cluster.leader().await.replica;
     let (_, position) = members(leader, None).await;
     leader.add_learners([(replica, node)].into(), position).await.unwrap();
     cluster.settle().await;
     sleep(Duration::from_millis(500)).await;
-    assert_eq!(state(), ReplicationState::Outside, "it is a learner");
+    assert_eq!(state(), ReplicationState::Ineligible, "it is a learner");
     let (info, position) = members(leader, Some(position)).await;
     let (before, with_it) = (info.voters[0].clone(), info.members.into_keys().collect());
     leader.change_voters(with_it, position).await.unwrap();

@@ -388,7 +388,7 @@ impl Peers for End {
         self.net().is_ok_and(|net| net.is_up(self.node, node) && is_there(&net))
     }
 
-    fn snapshot_turn(&self) -> BoxFuture<'static, SnapshotPermit> {
+    fn acquire_snapshot_permit(&self) -> BoxFuture<'static, SnapshotPermit> {
         let net = self.net.clone();
         if let Some(net) = net.upgrade() {
             net.snapshot_turns.fetch_add(1, Ordering::Relaxed);

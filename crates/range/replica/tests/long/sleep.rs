@@ -203,7 +203,7 @@ async fn the_place_of_a_sleeping_leader_is_taken_as_soon_as_that_of_any_other() 
             "reported: {is_reported}, no leader for {took:?}"
         );
         cluster.put("k", "new").await;
-        assert!(!cluster.leader().await.replica.is_calm(), "it has just written");
+        assert!(!cluster.leader().await.replica.is_quiescent(), "it has just written");
         cluster.end().await;
     }
 }

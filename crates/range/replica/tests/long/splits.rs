@@ -13,7 +13,9 @@ use holdfast_model::{
     History, KeyspaceId, LeaseId, NodeId, RangeDescriptor, RangeEpoch, ReplicaDescriptor,
     ReplicaId, ReplicaRole, Span, position,
 };
-use holdfast_replica::{Error, Force, ProposeError, ReadLevel, ReadRequest, Replica, highest_term};
+use holdfast_replica::{
+    Error, ForcedRecovery, ProposeError, ReadLevel, ReadRequest, Replica, highest_term,
+};
 use holdfast_runtime::{Deadline, JoinHandle, sleep, spawn};
 use holdfast_wire::peer::v1 as peer;
 
@@ -111,7 +113,7 @@ async fn until<T>(what: &str, found: impl Fn() -> Option<T>) -> T {
 
 /// Returns the child's leader once it has committed an entry.
 async fn child_leader(cluster: &Cluster) -> Replica {
-    let leads = |child: &Replica| child.is_leader() && child.has_committed_since_birth();
+    let leads = |child: &Replica| child.is_leader() && child.has_committed_since_split();
     until("the child has a leader", || cluster.nodes.values().map(child).find(leads)).await
 }
 
@@ -201,7 +203,7 @@ async fn late_seeds_join_the_leader_that_empty_children_have_elected() {
     followers().for_each(|node| block(node, true));
     split(&cluster).await;
     sleep(SECOND / 4).await;
-    assert!(child(leader).is_leader() && !child(leader).has_committed_since_birth());
+    assert!(child(leader).is_leader() && !child(leader).has_committed_since_split());
     sleep(3 * SECOND).await;
     assert!(followers().all(|node| epoch(node) < AFTER), "the seed comes before the apply");
     followers().for_each(|node| block(node, false));
@@ -275,7 +277,7 @@ async fn seed_waits_for_disk_space_and_leaves_no_links_behind() {
     let node = cluster.leader().await;
     let is_of_child = |path: &std::path::Path| path.to_string_lossy().contains("child");
     node.disk.inject(Fault::new(sim::Operation::Write, Effect::Enospc).on(is_of_child).forever());
-    node.replica.refuse_growth(true);
+    node.replica.reject_new_data(true);
     let splitting = begin_split(&cluster).await;
     sleep(3 * SECOND).await;
     assert!(epoch(node) < AFTER && node.replica.failure().is_none());
@@ -392,7 +394,7 @@ async fn forced_replica_seeds_its_child_before_it_applies_the_split_in_its_log()
     node.replica.stop().await;
     node.flush().await;
     block(node, false);
-    let force = Force { term: 9, commands: Vec::new() };
+    let force = ForcedRecovery { term: 9, commands: Vec::new() };
     let forced = Replica::open_forced(node.replica.options().clone(), node.deps.clone(), force);
     assert_eq!(forced.await.unwrap().reader().range_config().unwrap().epoch, AFTER);
     assert_eq!(get(&child(node), &key("old", true)).unwrap(), "upper");
@@ -412,7 +414,7 @@ async fn survivor_without_a_child_drops_its_split_and_keeps_the_upper_half() {
     assert!(!replica.drop_childless_split(Span::ALL, |child| child == own).await.unwrap());
     assert!(!replica.drop_childless_split(lower, |_| false).await.unwrap());
     assert!(replica.drop_childless_split(Span::ALL, |_| false).await.unwrap());
-    let force = Force { term: 9, commands: Vec::new() };
+    let force = ForcedRecovery { term: 9, commands: Vec::new() };
     let forced = Replica::open_forced(replica.options().clone(), node.deps.clone(), force);
     let forced = forced.await.unwrap();
     assert_eq!(forced.reader().range_config().unwrap().span, Span::ALL);

@@ -122,7 +122,7 @@ async fn a_follower_whose_log_is_full_goes_on_as_soon_as_its_engine_flushes() {
     let cluster = Cluster::start(3).await;
     let follower = cluster.follower().await;
     let state = || {
-        follower.replica.tend();
+        follower.replica.periodic_check();
         (follower.replica.replication_state(), *follower.replica.led_watch().borrow())
     };
     follower.engine_stalls.send_replace(true);
@@ -154,8 +154,8 @@ async fn fill(journal: &Journal, left: u64) -> GroupId {
         while refused < 25 {
             let position = LogPosition { term: 1, leader: 1, index };
             let entry = Entry { position, payload: vec![0; bytes].into() };
-            let has_room = journal.has_room(bytes as u64 + left);
-            if has_room && journal.append(group, vec![entry], Box::new(drop)).is_ok() {
+            let has_space_for = journal.has_space_for(bytes as u64 + left);
+            if has_space_for && journal.append(group, vec![entry], Box::new(drop)).is_ok() {
                 (index, refused) = (index + 1, 0);
             } else {
                 refused += 1;
@@ -199,7 +199,7 @@ async fn a_disk_that_hangs_is_not_reported_as_full() {
     assert!(first.is_err(), "{first:?}");
     let refused = node.replica.propose(&put("k", "next"), deadline()).await;
     assert!(matches!(refused, Err(ProposeError::DiskBehind { .. })), "{refused:?}");
-    assert!(!node.replica.refuses_growth(), "there is room");
+    assert!(!node.replica.rejects_new_data(), "there is room");
     node.journal_stalls.send_replace(false);
     cluster.put("k", "again").await;
 }
@@ -220,12 +220,12 @@ async fn can_purge_after_the_log_filled_up(tune: fn(&mut ReplicaOptions)) {
     assert!(matches!(answer, Err(ProposeError::Deadline)), "{answer:?}");
     assert!(!node.replica.waits_for_disk(), "its core takes up nothing meanwhile");
     node.journal.destroy_group(other, Box::new(drop)).unwrap();
-    let has_room = async {
+    let has_space_for = async {
         while !node.journal.accepts_writes() {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(Duration::from_secs(20), has_room).await.expect("the other log is gone");
+    timeout(Duration::from_secs(20), has_space_for).await.expect("the other log is gone");
     cluster.put("k", "again").await;
 }
 
@@ -237,7 +237,7 @@ async fn a_replica_that_finds_no_file_descriptor_waits_for_one_to_apply_entries(
     node.flush().await;
     let is_table = |path: &Path| path.extension().is_some_and(|extension| extension == "tbl");
     let lack = |times| {
-        let fault = Fault::new(Operation::Look, Effect::Emfile).on(is_table).times(times);
+        let fault = Fault::new(Operation::Metadata, Effect::Emfile).on(is_table).times(times);
         node.disk.inject(fault)
     };
     // For want of a descriptor, the table of "k" is closed when the next one is opened.

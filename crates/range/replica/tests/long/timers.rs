@@ -57,7 +57,7 @@ async fn sleeping_range_starts_no_election() {
     cluster.put("k", "v").await;
     let before = votes(&cluster);
     cluster.pass(Duration::from_secs(60)).await;
-    assert!(cluster.nodes.values().all(|node| node.replica.is_calm()));
+    assert!(cluster.nodes.values().all(|node| node.replica.is_quiescent()));
     assert_eq!(votes(&cluster), before);
 }
 

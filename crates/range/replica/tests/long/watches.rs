@@ -12,7 +12,7 @@ use holdfast_kv::command::{
     Compact, DeleteRange, LockAcquire, LockRelease, Put, Txn, TxnOperation,
 };
 use holdfast_kv::{
-    Command, Entry, Event, EventKind, LockStanding, Operation, Outcome, Previous, Reader,
+    Command, Entry, Event, EventKind, LockOwnerStatus, Operation, Outcome, Previous, Reader,
     RevisionEvents,
 };
 use holdfast_model::Revision;
@@ -147,12 +147,12 @@ async fn a_hub_tells_whether_its_last_changes_were_for_many_watches() {
     let busy = Busy::new(cluster.leader().await.replica.reader());
     let _all = busy.live::<8>(everything()).await;
     busy.removed(Revision(2), 1);
-    assert!(!busy.hub.wakes_many(), "8 watches are not many");
+    assert!(!busy.hub.has_high_fanout(), "8 watches are not many");
     let _one_key = busy.live::<8>(WatchFilter::key("k0".into())).await;
     busy.removed(Revision(3), 1);
-    assert!(busy.hub.wakes_many());
+    assert!(busy.hub.has_high_fanout());
     busy.hub.publish(&[], Vec::new(), busy.reader.point().at_revision(Revision(3)));
-    assert!(!busy.hub.wakes_many());
+    assert!(!busy.hub.has_high_fanout());
 }
 
 #[tokio::test(start_paused = true)]
@@ -665,7 +665,7 @@ async fn a_waiter_for_a_lock_is_woken_by_its_grant() {
     };
     let held = |outcome: &Outcome| match outcome {
         Outcome::Lock(lock) => match lock.standing {
-            LockStanding::Held { token } => Some(token),
+            LockOwnerStatus::Held { token } => Some(token),
             _ => None,
         },
         other => panic!("{other:?}"),

@@ -389,9 +389,9 @@ async fn idle_range_rejects_its_first_put_after_the_disk_has_filled() {
     let cluster = Cluster::start(1).await;
     cluster.put("before", "v").await;
     let leader = cluster.leader().await;
-    leader.deps.admission.refuse_growth(true);
+    leader.deps.admission.reject_new_data(true);
     let proposed = leader.replica.propose(&put("k", "v"), deadline()).await;
     assert_eq!(proposed, Err(ProposeError::DiskFull));
-    leader.deps.admission.refuse_growth(false);
+    leader.deps.admission.reject_new_data(false);
     leader.replica.propose(&put("k", "v"), deadline()).await.unwrap();
 }

@@ -91,7 +91,7 @@ pub struct Hub {
     /// Items in all buffers.
     items: Arc<AtomicUsize>,
     /// Whether the last changes were for many watches.
-    wakes_many: AtomicBool,
+    has_high_fanout: AtomicBool,
 }
 
 /// Limits for the watches of one replica.
@@ -119,9 +119,9 @@ impl Hub {
     /// Creates a hub without watches. Everything up to `point` counts as published.
     pub fn new(limits: WatchLimits, history: ReplicaHistory, point: ReadPoint) -> Arc<Self> {
         let state = Mutex::new(HubState { point, ..HubState::default() });
-        let (history, buffered, wakes_many) =
+        let (history, buffered, has_high_fanout) =
             (Arc::new(history), Arc::default(), AtomicBool::default());
-        Arc::new(Self { state, limits, history, buffered, items: Arc::default(), wakes_many })
+        Arc::new(Self { state, limits, history, buffered, items: Arc::default(), has_high_fanout })
     }
 
     /// Bytes of events that wait for their watchers.
@@ -137,8 +137,8 @@ impl Hub {
 
     /// Whether the last changes were for so many watches that they keep the replica's thread busy
     /// for a while. The next ones usually will, too.
-    pub fn wakes_many(&self) -> bool {
-        self.wakes_many.load(Ordering::Relaxed)
+    pub fn has_high_fanout(&self) -> bool {
+        self.has_high_fanout.load(Ordering::Relaxed)
     }
 
     /// Publishes the events of an apply, in order of revision, and its lock grants. Never waits.
@@ -150,7 +150,7 @@ impl Hub {
                 reached += self.deliver(&mut state, number, events);
             }
         }
-        self.wakes_many.store(reached >= MANY_WATCHES, Ordering::Relaxed);
+        self.has_high_fanout.store(reached >= MANY_WATCHES, Ordering::Relaxed);
         state.point = point;
         state.lock_waiters.grant(grants);
     }
@@ -203,7 +203,7 @@ impl Hub {
     /// Makes live watches continue from history, because the state changed without events: a
     /// snapshot was installed, or a restore suspended the range or raised its revision. The watches
     /// are cancelled if that history is not available.
-    pub fn jumped(&self, point: ReadPoint) {
+    pub fn fall_back_to_history(&self, point: ReadPoint) {
         let mut state = self.state.lock();
         // Every live watch is complete up to here, even one that had no event for a long time. It
         // must not continue from its last event, because the history after that may be compacted.
@@ -223,7 +223,7 @@ impl Hub {
     pub fn split(&self, point: ReadPoint) {
         // Each watch compares the range's epoch with its own before it continues. So it also
         // notices a split that came with a snapshot.
-        self.jumped(point);
+        self.fall_back_to_history(point);
         self.history.evict();
     }
 
@@ -234,6 +234,6 @@ impl Hub {
             state.stopped = true;
             state.point
         };
-        self.jumped(point);
+        self.fall_back_to_history(point);
     }
 }

@@ -24,9 +24,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::body::Bytes;
-use holdfast_gateway::answer_by;
-use holdfast_gateway::api::{ApiError, Call, Gateway};
+use holdfast_gateway::api::{ApiError, CallContext, Gateway};
 use holdfast_gateway::auth::Identity;
+use holdfast_gateway::response_deadline;
 use holdfast_health::Assessment;
 use holdfast_model::{ClusterMap, NodeId};
 use holdfast_runtime::net::Net;
@@ -193,8 +193,8 @@ impl Collector {
         net: &Arc<dyn Net>,
         token: Option<String>,
     ) -> Result<Snapshot, ApiError> {
-        let deadline = answer_by(gateway.limits().deadline(None));
-        let call = Call { identity: Identity::node(), deadline, direct: false };
+        let deadline = response_deadline(gateway.limits().deadline(None));
+        let call = CallContext { identity: Identity::node(), deadline, direct: false };
         let map = gateway.map(&call)?;
         let began = gateway.now();
         let is_due = |fetched_at: Duration| began.saturating_sub(fetched_at) >= HISTORY_INTERVAL;

@@ -1,7 +1,7 @@
 //! Fetches a report from every node for the console: its status, hot keys and replica moves.
 //!
 //! Requests go to the client port of each node. If that fails, the status is fetched over the peer
-//! port instead. This node's own report comes from its [`Gateway`], the request router. A [`Call`]
+//! port instead. This node's own report comes from its [`Gateway`], the request router. A [`CallContext`]
 //! carries the caller's identity and deadline.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use holdfast_gateway::api::{Call, Gateway};
+use holdfast_gateway::api::{CallContext, Gateway};
 use holdfast_model::{ClusterId, ClusterMap, NodeDescriptor, NodeId};
 use holdfast_runtime::net::{self, Net};
 use holdfast_runtime::timeout;
@@ -63,7 +63,7 @@ impl Nodes {
     pub async fn fetch(
         &mut self,
         gateway: &Gateway,
-        call: &Call,
+        call: &CallContext,
         map: &ClusterMap,
         net: &Arc<dyn Net>,
         (with_history, token): (bool, Option<String>),
@@ -120,7 +120,7 @@ impl Nodes {
 }
 
 /// Returns the report of this node.
-fn own(gateway: &Gateway, call: &Call, history: bool) -> NodeReport {
+fn own(gateway: &Gateway, call: &CallContext, history: bool) -> NodeReport {
     NodeReport {
         status: gateway.status(call).map_err(|error| error.to_string()),
         client_port_error: None,
@@ -132,7 +132,7 @@ fn own(gateway: &Gateway, call: &Call, history: bool) -> NodeReport {
 /// Returns `report`, or what `node` reports over its peer port if its client port has failed.
 async fn or_over_peer_port(
     gateway: &Gateway,
-    call: &Call,
+    call: &CallContext,
     node: NodeId,
     report: NodeReport,
 ) -> NodeReport {

@@ -12,7 +12,7 @@ use axum::http::{HeaderMap, Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holdfast_gateway::api::{ApiError, HeldReservation};
-use holdfast_gateway::excerpt::Quoting;
+use holdfast_gateway::excerpt::Excerpting;
 use holdfast_grpc::{PacedBody, Reconnect, Splice};
 use holdfast_runtime::request::{Panicked, contain};
 use holdfast_runtime::spawn;
@@ -164,7 +164,7 @@ fn messages(method: &Method, body: &[u8]) -> Result<Vec<Vec<u8>>, Status> {
     let mut found = Vec::new();
     let mut text = Deserializer::from_slice(body);
     while text.end().is_err() {
-        found.push(MessageSeed(method.request).deserialize(Quoting(&mut text)).map_err(bad)?);
+        found.push(MessageSeed(method.request).deserialize(Excerpting(&mut text)).map_err(bad)?);
     }
     if found.is_empty() && !method.takes_stream {
         found.push(Vec::new());

@@ -28,7 +28,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
-use holdfast_gateway::api::{ApiError, Call, Gateway};
+use holdfast_gateway::api::{ApiError, CallContext, Gateway};
 use holdfast_gateway::audit::Steps;
 use holdfast_gateway::{Outcome, RequestName, origin};
 use holdfast_runtime::net::ConnectionInfo;
@@ -67,7 +67,7 @@ struct ProbeTarget<'a> {
     /// Whether the operator has opened the metrics of the keyspace to everyone on this port.
     is_published: bool,
     /// The caller's identity and the deadline.
-    call: Call,
+    call: CallContext,
 }
 
 /// The threads for work that may take long, so that neither probes nor replicas wait for it.
@@ -159,7 +159,7 @@ impl HttpEndpoints {
             gateway,
             keyspace: published.unwrap_or_else(|| self.options.keyspace_at(connection)),
             is_published: published.is_some(),
-            call: Call { identity, deadline, direct: false },
+            call: CallContext { identity, deadline, direct: false },
         })
     }
 

@@ -18,7 +18,7 @@ use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
-use holdfast_gateway::api::{Call, Get};
+use holdfast_gateway::api::{CallContext, Get};
 use holdfast_gateway::auth::Identity;
 use holdfast_kv::command::EtcdAlarmKind;
 use holdfast_wire::v1::Availability;
@@ -176,7 +176,7 @@ impl ProbeTarget<'_> {
 
     /// Reads a key as the node itself, because callers without credentials may probe too.
     async fn read(&self, serializable: bool) -> Result<(), String> {
-        let call = Call { identity: Identity::system(), ..self.call };
+        let call = CallContext { identity: Identity::system(), ..self.call };
         let keyspace = self.keyspace.to_owned();
         let read = read_options(serializable);
         let get = Get { keyspace, key: HEALTH_KEY.into(), read, ..Get::default() };

@@ -61,8 +61,10 @@ impl Service {
         context.call.identity = Identity::system();
         let reader = PinnedReader::new(&self, &context, header, false);
         // Waits for a reservation in the node's memory budget for responses.
-        let held =
-            self.gateway.hold_answer(&context.keyspace, WORKING_BYTES, reader.deadline()).await?;
+        let held = self
+            .gateway
+            .reserve_response(&context.keyspace, WORKING_BYTES, reader.deadline())
+            .await?;
         let events = std::mem::take(&mut response.events);
         let part_bytes = part_bytes(&response, fragment_bytes);
         let mut parts = Vec::new();
@@ -112,8 +114,10 @@ impl Service {
         let reader = PinnedReader::new(&self, &context, header, false);
         let permit = self.gateway.bulk_watch_permit(&context.keyspace).await;
         let working_bytes = if previous { WORKING_BYTES } else { PART_BYTES };
-        let held =
-            self.gateway.hold_answer(&context.keyspace, working_bytes, reader.deadline()).await?;
+        let held = self
+            .gateway
+            .reserve_response(&context.keyspace, working_bytes, reader.deadline())
+            .await?;
         let part_bytes = part_bytes(&response, fragment_bytes);
         let mut parts = Vec::new();
         for revision in revisions {

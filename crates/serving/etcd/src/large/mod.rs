@@ -107,7 +107,7 @@ impl Service {
         if scan.ends_with(&first) {
             let mut entries = first.entries;
             let bytes = entries.iter().map(Entry::weight).sum();
-            let Ok(held) = self.gateway.hold_read(&context.keyspace, bytes) else {
+            let Ok(held) = self.gateway.try_reserve_read(&context.keyspace, bytes) else {
                 return Ok(None);
             };
             // Sorts the entries and applies the limit. `more` is whether any were cut off.
@@ -122,7 +122,7 @@ impl Service {
         }
         let held = self
             .gateway
-            .hold_answer(&context.keyspace, WORKING_BYTES, context.call.deadline)
+            .reserve_response(&context.keyspace, WORKING_BYTES, context.call.deadline)
             .now_or_never();
         let Some(held) = held.transpose()? else { return Ok(None) };
         let reader = reader();
@@ -162,7 +162,7 @@ impl Service {
                 if reads.is_some() { self.with_renewed_deadline(context) } else { context.clone() };
             let held = self
                 .gateway
-                .hold_answer(&context.keyspace, WORKING_BYTES, context.call.deadline)
+                .reserve_response(&context.keyspace, WORKING_BYTES, context.call.deadline)
                 .await?;
             let (header, outcome) = self.run(&context, skeleton.clone(), reads.clone()).await?;
             let reader = PinnedReader::new(self, &context, header, outcome.changed);
@@ -199,7 +199,8 @@ impl Service {
             Err(PlanError::SortMemory { .. }) => drop(held),
             layout => return Ok(layout?.send(reader.clone(), held)),
         }
-        let reservation = self.gateway.answer_room(reader.keyspace(), reader.deadline()).await?;
+        let reservation =
+            self.gateway.reserve_max_response(reader.keyspace(), reader.deadline()).await?;
         let mut planner = Planner::with_sort_memory(reader, reservation.bytes());
         let layout = planner.response(executed, response_kind).await?;
         Ok(layout.send(reader.clone(), reservation.keep(planner.sort_bytes() + WORKING_BYTES)))

@@ -195,7 +195,7 @@ impl<'a> Planner<'a> {
         if step == stripped {
             let mut layout = ResponseLayout::of(result);
             let (gateway, keyspace) = (self.reader.gateway(), self.reader.keyspace());
-            layout.hold(gateway.hold_written(keyspace, result.encoded_len()));
+            layout.hold(gateway.reserve_write_response(keyspace, result.encoded_len()));
             return Ok(layout);
         }
         Ok(match (&step.operation, &stripped.operation, &result.response) {
@@ -250,7 +250,8 @@ impl<'a> Planner<'a> {
                 split(kvs.iter().map(|kv| SizeAndHash::of(field, kv)), PART_BYTES)
             {
                 let kvs = &kvs[part];
-                match self.reader.gateway().hold_spare(self.reader.keyspace(), measure.bytes) {
+                match self.reader.gateway().try_reserve_spare(self.reader.keyspace(), measure.bytes)
+                {
                     Some(held) => {
                         layout.encode(field, kvs, measure).await;
                         layout.hold([held]);

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_gateway::api::{ApiError, Gateway, Header, Point, ReadOptions};
+use holdfast_gateway::api::{ApiError, Gateway, Header, HistoryPoint, ReadOptions};
 use holdfast_kv::command::{EtcdOperation, EtcdRange, EtcdSort, EtcdTxn};
 use holdfast_kv::{Entry, EtcdOutcome, EtcdResult};
 use holdfast_runtime::Deadline;
@@ -126,9 +126,9 @@ impl PinnedReader {
         context.call.deadline = self.deadline();
         let Header { range, revision, .. } = self.header;
         // The read is serializable: any replica may respond once it has applied this revision.
-        let min_points = vec![(range, Point { revision, clock_ms: 0 })];
+        let min_points = vec![(range, HistoryPoint { revision, clock_ms: 0 })];
         // The rate limit does not delay these reads, because other responses wait for the memory.
-        let read = ReadOptions { min_points, is_admitted: true, ..read_options(true) };
+        let read = ReadOptions { min_points, passed_rate_limit: true, ..read_options(true) };
         let (header, outcome) = Box::pin(self.service.run(&context, txn, Some(read))).await?;
         // Another keyspace may have taken the name, and has other data at the same revision.
         if header.range == range { Ok(outcome) } else { Err(history_changed()) }
@@ -153,7 +153,7 @@ impl Page {
 
 impl<'a> PagedScan<'a> {
     pub fn of(range: &'a EtcdRange, first: Option<Page>) -> Self {
-        let ends_early = is_in_key_order(range) || range.comes_sorted() && !range.is_filtered();
+        let ends_early = is_in_key_order(range) || range.is_in_scan_order() && !range.is_filtered();
         let wanted = limit_of(range).filter(|_| ends_early).map(|limit| limit.saturating_add(1));
         Self { range, first, next: Some(range.key.clone()), wanted }
     }
@@ -201,7 +201,7 @@ impl<'a> PagedScan<'a> {
 
 /// Whether the entries of a range are returned in ascending order of their keys.
 pub(super) fn is_in_key_order(range: &EtcdRange) -> bool {
-    range.comes_sorted() && range.sort() == EtcdSort::Key
+    range.is_in_scan_order() && range.sort() == EtcdSort::Key
 }
 
 pub(super) fn limit_of(range: &EtcdRange) -> Option<usize> {

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use holdfast_gateway::api::HeldReservation;
 use holdfast_kv::Entry;
 use holdfast_kv::command::{EtcdRange, EtcdSort};
-use holdfast_model::limits::ANSWER_BYTES_MAX;
+use holdfast_model::limits::RESPONSE_MEMORY_BYTES_MAX;
 
 use super::layout::{PART_BYTES, PartSource, ResponseLayout, SizeAndHash, split};
 use super::plan::{PlanError, RANGE_KVS};
@@ -80,7 +80,7 @@ impl Sorter {
         reader: &PinnedReader,
         range: &EtcdRange,
     ) -> Result<(Vec<Row>, Vec<HeldReservation>), PlanError> {
-        let bytes_max = self.reserved_bytes.unwrap_or(ANSWER_BYTES_MAX);
+        let bytes_max = self.reserved_bytes.unwrap_or(RESPONSE_MEMORY_BYTES_MAX);
         let bytes_left = bytes_max - self.used_bytes;
         let mut scan = PagedScan::of(range, None);
         let (mut rows, mut bytes) = (Vec::new(), 0);
@@ -100,7 +100,8 @@ impl Sorter {
                 return Err(PlanError::SortMemory { bytes_max });
             }
             if self.reserved_bytes.is_none() && bytes > held_bytes {
-                let spare = reader.gateway().hold_spare(reader.keyspace(), bytes - held_bytes);
+                let spare =
+                    reader.gateway().try_reserve_spare(reader.keyspace(), bytes - held_bytes);
                 held.push(spare.ok_or(PlanError::SortMemory { bytes_max })?);
                 held_bytes = bytes;
             }

@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_gateway::api::{ApiError, Call, Gateway};
+use holdfast_gateway::api::{ApiError, CallContext, Gateway};
 use holdfast_gateway::auth::Identity;
 use holdfast_runtime::request::contain;
 use holdfast_runtime::{Deadline, sleep, spawn};
@@ -103,6 +103,6 @@ impl Drop for Mark {
     }
 }
 
-fn system_call(deadline: Deadline) -> Call {
-    Call { identity: Identity::system(), deadline, direct: false }
+fn system_call(deadline: Deadline) -> CallContext {
+    CallContext { identity: Identity::system(), deadline, direct: false }
 }

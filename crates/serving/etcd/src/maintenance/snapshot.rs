@@ -10,7 +10,7 @@ use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use holdfast_etcdfile::{Batch, Index, Step, WriteError, Writer};
 use holdfast_gateway::api::ApiError;
-use holdfast_gateway::{Arrival, Arrivals};
+use holdfast_gateway::{ReceiveBudget, ReceiveReservation};
 use holdfast_runtime::request::{RequestId, contained};
 use holdfast_runtime::thread;
 use holdfast_wire::etcd::etcdserverpb::SnapshotResponse;
@@ -52,7 +52,7 @@ struct Snapshot {
 pub(super) async fn snapshot(
     service: Service,
     context: RequestContext,
-    budget: Arrivals,
+    budget: ReceiveBudget,
     version: String,
 ) -> Result<BoxStream<'static, Result<SnapshotResponse, Status>>, RequestError> {
     let keys_max = service.gateway.limits().transaction_operations_max;
@@ -128,15 +128,15 @@ impl Snapshot {
 
 /// A snapshot's share of `admission.node_bytes_max`, which is returned when this is dropped.
 struct SnapshotMemory {
-    budget: Arrivals,
-    /// The reservation in `budget`. An `Arrival` usually accounts for a request that is being
+    budget: ReceiveBudget,
+    /// The reservation in `budget`. An `ReceiveReservation` usually accounts for a request that is being
     /// received.
-    taken: Arrival,
+    taken: ReceiveReservation,
     bytes: usize,
 }
 
 impl SnapshotMemory {
-    fn new(budget: &Arrivals) -> Result<Self, ApiError> {
+    fn new(budget: &ReceiveBudget) -> Result<Self, ApiError> {
         let mut memory = Self { budget: budget.clone(), taken: budget.begin(usize::MAX), bytes: 0 };
         memory.grow_to(0)?;
         Ok(memory)
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn index_beyond_the_budget_refers_to_export_and_leaves_room_for_requests() {
-        let budget = Arrivals::new(20 << 20);
+        let budget = ReceiveBudget::new(20 << 20);
         let mut memory = SnapshotMemory::new(&budget).unwrap();
         memory.grow_to(8 << 20).unwrap();
         let refused = crate::error_of(&memory.grow_to((8 << 20) + 1).unwrap_err());

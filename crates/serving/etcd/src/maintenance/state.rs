@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_etcdfile::Wanted;
-use holdfast_gateway::api::{ApiError, ApiResponse, Call, EtcdRead, Lease as _};
+use holdfast_gateway::api::{ApiError, ApiResponse, CallContext, EtcdRead, Lease as _};
 use holdfast_kv::command::{EtcdOperation, EtcdRange, EtcdTxn};
 use holdfast_kv::{Entry, EtcdResult};
 use holdfast_model::{LeaseId, RangeId};
@@ -244,8 +244,8 @@ impl SnapshotReader {
     }
 
     /// Returns the call for one read: the client sets no deadline for the whole snapshot.
-    fn call(&self) -> Call {
-        Call { deadline: self.service.default_deadline(), ..self.context.call.clone() }
+    fn call(&self) -> CallContext {
+        CallContext { deadline: self.service.default_deadline(), ..self.context.call.clone() }
     }
 }
 

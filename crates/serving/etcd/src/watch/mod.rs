@@ -290,7 +290,7 @@ impl Multiplexer {
             // tell the application that the watch has completed.
             self.final_status = Some(Status::unavailable(status.message()));
         }
-        if error.is_about_caller() && requested.has_automatic_id {
+        if error.is_auth_failure() && requested.has_automatic_id {
             // etcd uses no id for a watch that is not allowed. No later id was given, since
             // watches are opened one after another.
             self.next_id = requested.id;
@@ -381,7 +381,7 @@ impl Multiplexer {
         let ended = match error {
             ApiError::Compacted { oldest } => ended(header, id, Some(*oldest), String::new()),
             // The client then requests its watches again, and reports those that are rejected.
-            _ if self.is_go_client && (error.is_about_caller() || is_overload(error)) => {
+            _ if self.is_go_client && (error.is_auth_failure() || is_overload(error)) => {
                 return Err(Status::unavailable(status.message()));
             }
             // An oversized response concerns only this watch, and the client would close them all.
@@ -438,7 +438,7 @@ fn is_overload(error: &ApiError) -> bool {
 /// Returns the reason why there is no watch. If the error is about the caller, etcd's clients
 /// expect the format in which their transport prints a whole error.
 fn reason_of(error: &ApiError, status: &Status) -> String {
-    if error.is_about_caller() {
+    if error.is_auth_failure() {
         format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
     } else if is_overload(error) {
         // etcd's text does not include the limit.

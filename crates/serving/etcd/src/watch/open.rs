@@ -12,7 +12,7 @@ use std::task::Poll;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
-use holdfast_gateway::api::{ApiError, Header, Items, Observer, Watch, WatchItem};
+use holdfast_gateway::api::{ApiError, ApiStream, Header, Observer, Watch, WatchItem};
 use holdfast_model::Revision;
 use holdfast_runtime::{ReadyQueue, ReadyWaker};
 use holdfast_wire::etcd::etcdserverpb::WatchCreateRequest;
@@ -88,7 +88,7 @@ pub(super) struct OpenResult {
 }
 
 /// The items of a watch, and its own channel for progress requests if it has one.
-pub(super) type WatchChannels = (Items<WatchItem>, Option<watch::Sender<u64>>);
+pub(super) type WatchChannels = (ApiStream<WatchItem>, Option<watch::Sender<u64>>);
 
 /// Opens a watch. It follows the shared channel `progress`, unless it wants its own notifications.
 pub(super) fn open(
@@ -141,7 +141,7 @@ pub(super) struct TaggedItem {
 
 /// An open watch; it ends, and is no longer counted, when this is dropped.
 pub(super) struct OpenWatch {
-    items: Items<WatchItem>,
+    items: ApiStream<WatchItem>,
     waker: ReadyWaker<i64>,
     /// Builds the headers of its responses.
     pub builder: ResponseBuilder,

@@ -8,7 +8,7 @@ use axum::http::Request;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use holdfast_etcd::{HttpEndpoints, Options};
-use holdfast_gateway::api::{ApiError, Call, Watch, WatchItem};
+use holdfast_gateway::api::{ApiError, CallContext, Watch, WatchItem};
 use holdfast_gateway::auth::Identity;
 use holdfast_runtime::{Deadline, sleep};
 use holdfast_wire::etcd::etcdserverpb::watch_request::RequestUnion;
@@ -23,8 +23,8 @@ use tower_service::Service as _;
 use super::harness::{PATIENCE, Running, soon};
 use super::users::{auth, login, of};
 
-fn call(identity: Identity) -> Call {
-    Call { identity, deadline: Deadline::after(PATIENCE), direct: false }
+fn call(identity: Identity) -> CallContext {
+    CallContext { identity, deadline: Deadline::after(PATIENCE), direct: false }
 }
 
 async fn change(running: &Running, change: Change) -> Result<String, ApiError> {
@@ -82,7 +82,7 @@ async fn a_watch_ends_with_its_user_although_the_keyspace_has_got_users_of_its_o
     let of_own = watch(&own).await;
     change(&running, Change::DeleteUser("anna".into())).await.unwrap();
     match soon(of_anna.next()).await.unwrap() {
-        Ok(WatchItem::Canceled { error, .. }) | Err(error) => assert!(error.is_about_caller()),
+        Ok(WatchItem::Canceled { error, .. }) | Err(error) => assert!(error.is_auth_failure()),
         Ok(other) => panic!("{other:?}"),
     }
     let put = super::harness::put_request("k", "v");

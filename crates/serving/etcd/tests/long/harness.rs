@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use holdfast_etcd::Options;
 use holdfast_node::config::{Config, Sources};
-use holdfast_node::{Node, World};
+use holdfast_node::{Node, Platform};
 pub use holdfast_testnode::{CLIENT_PORT, PATIENCE, soon};
 use holdfast_testnode::{PEER_PORT, Site, ready, world};
 use holdfast_wire::etcd::etcdserverpb::kv_client::KvClient;
@@ -64,7 +64,7 @@ impl Running {
         let others = Options::defaults();
         let config = Config::load(&Sources { others, ..site.sources(sets) }).unwrap();
         let options = Options::of(&config.others).unwrap();
-        let world = World {
+        let world = Platform {
             adapters: vec![holdfast_etcd::adapter(&options)],
             more_ports: options.client_ports(),
             users: options.users(),

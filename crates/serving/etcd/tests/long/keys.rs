@@ -64,7 +64,7 @@ async fn a_range_is_read_in_parts_while_other_answers_take_the_room_for_single_r
     for key in &names {
         put(&mut kv, key, &"x".repeat(500_000)).await;
     }
-    let others = running.node.gateway().hold_read("", usize::MAX).unwrap();
+    let others = running.node.gateway().try_reserve_read("", usize::MAX).unwrap();
     let found = range(&mut kv, all()).await;
     assert_eq!((keys(&found), found.count, found.more), (names.to_vec(), 3, false));
     drop(others);
@@ -80,8 +80,8 @@ async fn a_transaction_that_reads_much_is_answered_once_there_is_room() {
         put(&mut kv, key, &"x".repeat(500_000)).await;
     }
     let reads = || TxnRequest { success: vec![step(Step::RequestRange(all()))], ..<_>::default() };
-    let small = gateway.hold_read("", usize::MAX).unwrap();
-    let large = gateway.hold_answer("", usize::MAX, Deadline::after(PATIENCE)).await.unwrap();
+    let small = gateway.try_reserve_read("", usize::MAX).unwrap();
+    let large = gateway.reserve_response("", usize::MAX, Deadline::after(PATIENCE)).await.unwrap();
     let mut late = Request::new(reads());
     late.set_timeout(Duration::from_millis(300));
     assert!(soon(kv.txn(late)).await.is_err(), "others take all the room");

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use holdfast_gateway::api::{Call, Lease as _, LeaseGrant};
+use holdfast_gateway::api::{CallContext, Lease as _, LeaseGrant};
 use holdfast_model::LeaseId;
 use holdfast_model::limits::LEASES_LISTED_MAX;
 use holdfast_runtime::{Deadline, sleep};
@@ -171,7 +171,7 @@ async fn a_list_that_takes_several_reads_waits_until_other_large_answers_were_se
     let running = Running::start().await;
     let (mut leases, gateway) = (running.leases().await, running.node.gateway());
     let deadline = Deadline::after(PATIENCE);
-    let call = Call { identity: gateway.caller(None, None), deadline, direct: false };
+    let call = CallContext { identity: gateway.caller(None, None), deadline, direct: false };
     let ids: Vec<u64> = (1..=LEASES_LISTED_MAX as u64).collect();
     for some in ids.chunks(500) {
         let grant = |id: &u64| LeaseGrant {
@@ -184,7 +184,7 @@ async fn a_list_that_takes_several_reads_waits_until_other_large_answers_were_se
         let granted = join_all(some.iter().map(|id| gateway.grant(&call, grant(id)))).await;
         assert!(granted.iter().all(Result::is_ok), "{granted:?}");
     }
-    let others = gateway.hold_answer("", usize::MAX, deadline).await.unwrap();
+    let others = gateway.reserve_response("", usize::MAX, deadline).await.unwrap();
     let mut late = Request::new(LeaseLeasesRequest {});
     late.set_timeout(Duration::from_millis(300));
     assert!(soon(leases.lease_leases(late)).await.is_err(), "others take all the room");

@@ -16,7 +16,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either};
 use holdfast_gateway::api::{ApiError, HeldReservation};
-use holdfast_gateway::{Arrived, Outcome, TimedRequest};
+use holdfast_gateway::{Outcome, RequestStart, TimedRequest};
 use holdfast_runtime::request::{Contained, Panicked, RequestId, contained};
 use http::{HeaderMap, Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
@@ -47,7 +47,7 @@ impl Serving {
     /// Starts a request by calling `service`. If `arrived`, its start time, is given, the request
     /// is timed for the log of slow requests.
     pub(super) fn begin(
-        arrived: Option<Arrived>,
+        arrived: Option<RequestStart>,
         service: impl FnOnce() -> ResponseFuture,
     ) -> Self {
         let request = RequestId::current_or_new();

@@ -8,7 +8,7 @@
 //! Invariants:
 //! * No part of an over-long message is buffered.
 //! * The received parts of long messages count against the node's memory budget for incoming
-//!   requests ([`Arrivals`]). Links may be slow, so a slow message is aborted only when that budget
+//!   requests ([`ReceiveBudget`]). Links may be slow, so a slow message is aborted only when that budget
 //!   runs low.
 
 use std::convert::Infallible;
@@ -20,7 +20,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use holdfast_gateway::api::ApiError;
 use holdfast_gateway::limits::at_most;
-use holdfast_gateway::{Arrival, Arrivals};
+use holdfast_gateway::{ReceiveBudget, ReceiveReservation};
 use holdfast_model::limits::REQUEST_DEADLINE_MAX;
 use holdfast_runtime::sleep;
 use http::{Request, Response};
@@ -47,12 +47,12 @@ pub struct Guard<S> {
     service: S,
     message_bytes_max: usize,
     to_status: ToStatus,
-    arrivals: Arrivals,
+    arrivals: ReceiveBudget,
 }
 
 impl<S> Guard<S> {
     /// Guards `service`, with the statuses of `holdfast.v1`.
-    pub(crate) fn new(service: S, message_bytes_max: usize, arrivals: &Arrivals) -> Self {
+    pub(crate) fn new(service: S, message_bytes_max: usize, arrivals: &ReceiveBudget) -> Self {
         Self::with_statuses(ApiError::status, service, message_bytes_max, arrivals)
     }
 
@@ -62,7 +62,7 @@ impl<S> Guard<S> {
         to_status: ToStatus,
         service: S,
         message_bytes_max: usize,
-        arrivals: &Arrivals,
+        arrivals: &ReceiveBudget,
     ) -> Self {
         Self { service, message_bytes_max, to_status, arrivals: arrivals.clone() }
     }
@@ -198,14 +198,14 @@ struct FrameReader {
     prefix_bytes: usize,
     /// Bytes of the message still to come.
     message_bytes: usize,
-    arrivals: Arrivals,
+    arrivals: ReceiveBudget,
     /// The reservation of the last message. It is kept until the message is decoded, that is, until
     /// the body is polled again.
-    arrival: Option<Arrival>,
+    arrival: Option<ReceiveReservation>,
 }
 
 impl FrameReader {
-    fn new(limit: usize, arrivals: Arrivals) -> Self {
+    fn new(limit: usize, arrivals: ReceiveBudget) -> Self {
         let prefix = [0; PREFIX_BYTES];
         Self { limit, prefix, prefix_bytes: 0, message_bytes: 0, arrivals, arrival: None }
     }
@@ -260,7 +260,7 @@ impl FrameReader {
 
     /// Returns whether a message that counts against the budget has arrived only in part.
     fn has_partial_message(&self) -> bool {
-        self.message_bytes > 0 && self.arrival.as_ref().is_some_and(Arrival::is_counted)
+        self.message_bytes > 0 && self.arrival.as_ref().is_some_and(ReceiveReservation::is_counted)
     }
 
     fn finish(&self) -> Result<(), ApiError> {
@@ -285,7 +285,7 @@ mod tests {
     use super::*;
 
     fn reader() -> FrameReader {
-        FrameReader::new(10, Arrivals::new(10))
+        FrameReader::new(10, ReceiveBudget::new(10))
     }
 
     fn message(length: u32) -> Vec<u8> {
@@ -348,7 +348,7 @@ mod tests {
         }
     }
 
-    fn guarded(parts: Vec<Bytes>, arrivals: &Arrivals) -> Guarded<Comes> {
+    fn guarded(parts: Vec<Bytes>, arrivals: &ReceiveBudget) -> Guarded<Comes> {
         let frames = FrameReader::new(1 << 20, arrivals.clone());
         let to_status = ApiError::status;
         Guarded { body: Comes(parts), frames, to_status, late: None, ended: false }
@@ -361,7 +361,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn what_is_held_of_long_messages_has_a_bound_and_an_end() {
-        let arrivals = Arrivals::new(150_000);
+        let arrivals = ReceiveBudget::new(150_000);
         let part = || Bytes::from(message(200_000)).slice(..100_000);
         let mut first = guarded(vec![part()], &arrivals);
         assert!(next(&mut first).await.is_ok());
@@ -375,7 +375,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_message_may_take_its_time_while_there_is_room() {
-        let arrivals = Arrivals::new(1_000_000);
+        let arrivals = ReceiveBudget::new(1_000_000);
         let part = || Bytes::from(message(600_000)).slice(..300_000);
         let mut slow = guarded(vec![part()], &arrivals);
         assert!(next(&mut slow).await.is_ok());
@@ -388,7 +388,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_stream_that_is_silent_after_a_long_message_holds_nothing() {
-        let arrivals = Arrivals::new(150_000);
+        let arrivals = ReceiveBudget::new(150_000);
         let long = || Bytes::from(message(100_000));
         let mut silent = guarded(vec![long()], &arrivals);
         assert!(next(&mut silent).await.is_ok());

@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use holdfast_gateway::api::Gateway;
 use holdfast_gateway::roles::is_for_tenants;
-use holdfast_gateway::{Lingering, RequestName};
+use holdfast_gateway::{DrainingBody, RequestName};
 use holdfast_runtime::Stop;
 use holdfast_runtime::net::ConnectionInfo;
 use holdfast_wire::v1::kv_server::KvServer;
@@ -207,7 +207,7 @@ impl Router {
         }
         if let Some(pages) = &mut self.port.pages {
             request.extensions_mut().insert(self.reconnect.clone());
-            let response = pages.call(with_connection(Lingering::wrap(request), &self.ends));
+            let response = pages.call(with_connection(DrainingBody::wrap(request), &self.ends));
             return self.port.until_stop(response);
         }
         let mut refused = Response::new(Body::empty());

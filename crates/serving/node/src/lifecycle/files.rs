@@ -84,15 +84,15 @@ impl NodeFiles for DataDirFiles {
     }
 
     /// Returns the plan of an unfinished bootstrap: the IDs and the first shards of a new cluster.
-    fn founding(&self) -> Result<Option<FoundingPlan>, String> {
+    fn load_bootstrap_plan(&self) -> Result<Option<FoundingPlan>, String> {
         sealed::load(&*self.disk, &self.dir, Kind::Founding).map_err(text)
     }
 
-    fn begin_founding(&self, plan: &FoundingPlan) -> Result<(), String> {
+    fn save_bootstrap_plan(&self, plan: &FoundingPlan) -> Result<(), String> {
         sealed::store(&*self.disk, &self.dir, Kind::Founding, plan).map_err(text)
     }
 
-    fn end_founding(&self) -> Result<(), String> {
+    fn delete_bootstrap_plan(&self) -> Result<(), String> {
         let removed = self.disk.remove_file(&self.dir.join(Kind::Founding.file_name()));
         removed.and_then(|()| self.disk.sync_dir(&self.dir)).map_err(text)
     }

@@ -27,7 +27,9 @@ pub(super) fn check(disk: &dyn Disk, dir: &Path) -> Result<(), StartError> {
     let mut replicas = disk.list(&dir.join("ranges")).unwrap_or_default();
     // Files of removed replicas may be truncated, so their last bytes are arbitrary. Skip their
     // directories, and entries such as `lost+found`.
-    replicas.retain(|path| !holdfast_lsm::is_remains(path) && !holdfast_env::is_volume_entry(path));
+    replicas.retain(|path| {
+        !holdfast_lsm::is_abandoned_dir(path) && !holdfast_env::is_volume_entry(path)
+    });
     for replica in replicas {
         holdfast_lsm::check_formats(disk, &replica).map_err(RegistryError::from)?;
     }

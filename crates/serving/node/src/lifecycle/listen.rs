@@ -10,7 +10,7 @@ use std::sync::Arc;
 use holdfast_grpc as grpc;
 use holdfast_runtime::net::{Listener, Net};
 
-use super::{StartError, World};
+use super::{Platform, StartError};
 use crate::config::Config;
 
 /// A bound client port.
@@ -37,7 +37,7 @@ pub(super) async fn bind(
 /// Binds the client ports: first the one of section `[listen]`, then the additional ones of
 /// `platform`, which also provides the network and TLS.
 pub(super) async fn bind_clients(
-    platform: &World,
+    platform: &Platform,
     config: &Config,
 ) -> Result<Vec<BoundPort>, StartError> {
     let net = platform.encryption.of_clients(platform.net.clone(), None);

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_cluster::{Phase, System};
-use holdfast_gateway::api::{ApiError, LocalNode, Point, Usage};
+use holdfast_cluster::{NodePhase, System};
+use holdfast_gateway::api::{ApiError, HistoryPoint, LocalNode, Usage};
 use holdfast_gateway::monitoring::DiskFigures;
 use holdfast_health::DISK_HANGS;
 use holdfast_model::{KeyspaceId, NodeId, RangeId};
@@ -52,22 +52,22 @@ impl LocalNode for ThisNode {
 
     /// Returns, only once, the revision and time that a replica of `range` had reached when it left
     /// this node. Clients may have seen that state, so later reads must not be older.
-    fn take_last_point(&self, range: RangeId) -> Option<Point> {
+    fn take_last_point(&self, range: RangeId) -> Option<HistoryPoint> {
         let point = self.registry.take_last_point(range)?;
-        Some(Point { revision: point.revision, clock_ms: point.clock_ms })
+        Some(HistoryPoint { revision: point.revision, clock_ms: point.clock_ms })
     }
 
     /// Checks that this node can serve requests.
-    fn admit(&self) -> Result<(), ApiError> {
+    fn check_serving(&self) -> Result<(), ApiError> {
         match self.system.own.phase() {
             // The disk has hung for so long that clients have to use other nodes.
-            Phase::Serving if self.registry.has_disk_timed_out() => {
+            NodePhase::Serving if self.registry.has_disk_timed_out() => {
                 Err(ApiError::NotReady(format!("{DISK_HANGS} on this node; use another node")))
             }
-            Phase::Serving => Ok(()),
-            Phase::Empty => {
+            NodePhase::Serving => Ok(()),
+            NodePhase::Empty => {
                 // Describes what the node waits for in order to join.
-                let reason = self.system.own.awaited().map(|reason| format!(": {reason}"));
+                let reason = self.system.own.wait_reason().map(|reason| format!(": {reason}"));
                 let reason = reason.unwrap_or_default();
                 Err(ApiError::NotReady(format!(
                     "this node does not belong to a cluster yet{reason}"
@@ -130,9 +130,9 @@ impl LocalNode for ThisNode {
     }
 
     /// Whether writes to the disk have made no progress for a moment. If that lasts long, the disk
-    /// has timed out, and `admit` fails.
-    fn is_disk_silent(&self) -> bool {
-        self.registry.is_disk_silent()
+    /// has timed out, and `check_serving` fails.
+    fn is_disk_stalled(&self) -> bool {
+        self.registry.is_disk_stalled()
     }
 
     /// Returns the percentage of their configured rates that snapshots and backups may use now.
@@ -141,8 +141,8 @@ impl LocalNode for ThisNode {
     }
 
     /// Whether the leadership of `range` is about to go to a node with more disk space.
-    fn is_leaving_for_room(&self, range: RangeId) -> bool {
-        self.system.transfers.is_leaving_for_room(range)
+    fn is_transferring_for_space(&self, range: RangeId) -> bool {
+        self.system.transfers.is_transferring_for_space(range)
     }
 
     /// Whether `node` has too little disk space to load a keyspace from a backup or from etcd.

@@ -116,7 +116,7 @@ pub enum StartError {
 /// The platform that a node runs on, and its *adapters*: the protocols, such as etcd's, that it
 /// serves besides its own API.
 #[derive(Clone)]
-pub struct World {
+pub struct Platform {
     /// Files, clocks, randomness.
     pub environment: Environment,
     pub net: Arc<dyn Net>,

@@ -22,7 +22,7 @@ use tokio::sync::Semaphore;
 
 use super::listen::{BoundPort, bind, bind_clients};
 use super::refusal::with_remedy;
-use super::{DataDir, StartError, World, formats};
+use super::{DataDir, Platform, StartError, formats};
 use crate::config::Config;
 use crate::identity::Identity;
 use crate::registry::{Environment, has_forked_system_range};
@@ -39,7 +39,7 @@ const POOL_QUEUE_MAX: usize = 4_096;
 pub(super) struct NodeResources {
     pub(super) config: Config,
     /// The platform: disk, network, clocks and TLS.
-    pub(super) platform: World,
+    pub(super) platform: Platform,
     pub(super) data_dir: PathBuf,
     /// The data directory, locked against other processes.
     pub(super) locked_dir: DataDir,
@@ -70,7 +70,7 @@ pub(super) struct NodeResources {
 /// Acquires the resources. `single` is the flag `--single`, which bootstraps a one-node cluster.
 pub(super) async fn prepare(
     config: Config,
-    platform: World,
+    platform: Platform,
     single: bool,
 ) -> Result<NodeResources, StartError> {
     let text = |e: std::io::Error| StartError::System(e.to_string());

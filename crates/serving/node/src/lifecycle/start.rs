@@ -24,7 +24,7 @@ use super::components::{audit_writer, gateway, metrics, registry_deps, system, t
 use super::listen::BoundPort;
 use super::options::registry_options;
 use super::prepare::{NodeResources, prepare};
-use super::{Node, StartError, World};
+use super::{Node, Platform, StartError};
 use crate::config::Config;
 use crate::loads::NodeLoads;
 use crate::peers::{PeerService, PeerVerdict, SharedListener};
@@ -41,7 +41,7 @@ impl Node {
     /// [`StartError`]: nothing runs.
     pub fn start(
         config: Config,
-        platform: World,
+        platform: Platform,
         single: bool,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(async move {
@@ -82,11 +82,11 @@ impl Node {
         self.system.start(&self.kv, &self.tasks);
         let gateway = self.gateway.clone();
         // The periodic maintenance of each replica also completes its unfinished transactions.
-        let visit = move |replica: &_| gateway.tend_transactions(replica);
+        let visit = move |replica: &_| gateway.start_transaction_resolver(replica);
         self.tasks.spawn(self.registry.clone().run_maintenance(visit, self.tasks.stop_signal()));
         self.tasks.spawn(self.registry.clone().monitor_disk(self.tasks.stop_signal()));
         // Clients can be authenticated only once this node has read the cluster's users.
-        self.system.users.know_users(self.transport.newest_map()).await;
+        self.system.users.await_current_users(self.transport.newest_map()).await;
         clients.into_iter().try_for_each(|port| self.serve_clients(port, &connection_permits))
     }
 
@@ -148,9 +148,9 @@ async fn start_components(resources: NodeResources, single: bool) -> Result<Node
     // Components that were built before the gateway get their references to it now.
     resources.platform.encryption.attach(gateway.roles().tenants());
     // The newest revisions that clients have seen, for planning a disaster recovery.
-    system.participant.attach(gateway.shown_revisions());
+    system.participant.attach(gateway.seen_revisions());
     // The prepared transactions whose outcome this node cannot learn.
-    system.health.attach(gateway.blocked_parts());
+    system.health.attach(gateway.blocked_transactions());
     loads.attach(gateway.range_requests(), gateway.range_rates());
     let NodeResources { config, locked_dir, identity, reactors, pool, shutdown_pool, .. } =
         resources;

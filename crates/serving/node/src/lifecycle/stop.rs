@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use holdfast_cluster::{Phase, other_voters};
+use holdfast_cluster::{NodePhase, other_voters};
 use holdfast_runtime::{Deadline, Pool};
 
 use super::Node;
@@ -25,7 +25,7 @@ impl Node {
     /// exit the process instead.
     pub async fn shutdown(&self, timeout: Duration) {
         let deadline = Deadline::after(timeout);
-        self.system.own.set_phase(Phase::Stopping);
+        self.system.own.set_phase(NodePhase::Stopping);
         tracing::info!("stopping: transferring leadership and completing in-flight requests");
         self.transfer_leadership(deadline).await;
         self.stop_clients(deadline).await;

@@ -267,7 +267,7 @@ impl MetricSources {
             *roles.entry(role_name(status.role)).or_insert(0) += 1;
             leaderless += u64::from(!hosted.replica.is_led());
             let is_leader = status.role == Role::Leader;
-            without_space += u64::from(is_leader && hosted.replica.refuses_growth());
+            without_space += u64::from(is_leader && hosted.replica.rejects_new_data());
             let range = hosted.group.range.0;
             let last = status.last_log.map_or(0, |index| index.0);
             for (replica, matched) in &status.followers {
@@ -314,7 +314,7 @@ impl MetricSources {
     }
 
     fn moves(&self, page: &mut MetricsWriter<'_>) -> EncodeResult {
-        let figures = self.system.moves.move_figures();
+        let figures = self.system.moves.move_stats();
         let states = [("moving", figures.moving), ("waiting", figures.waiting)];
         let states = states.map(|(state, count)| ([("state", state)], count));
         page.gauges("moves", "Ranges led by this node with a planned replica move", states)?;

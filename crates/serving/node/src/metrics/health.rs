@@ -8,7 +8,7 @@
 //!   learns the *decision*, which is whether the transaction has committed.
 //! * A *recovery* rebuilds the ranges that have lost their majority.
 
-use holdfast_cluster::{Health, RangeView};
+use holdfast_cluster::{Health, RangeStatus};
 use holdfast_health::{RangeMargin, can_commit};
 use holdfast_model::NodeId;
 
@@ -22,7 +22,7 @@ pub(super) fn encode(health: &Health, own: NodeId, page: &mut MetricsWriter<'_>)
     page.gauges("peer_unreachable", "1 for a node that this node cannot reach", unreachable)?;
     // The nodes that host a range report it. Other nodes do so only if it cannot commit, because
     // all of its nodes may be down.
-    let is_reported = |range: &RangeView| range.is_hosted || !can_commit(range.availability);
+    let is_reported = |range: &RangeStatus| range.is_hosted || !can_commit(range.availability);
     let ranges = health.ranges().into_iter().filter(is_reported).map(|range| {
         let role = match range.leader == Some(own) {
             true => "leader",

@@ -6,18 +6,18 @@
 //! A split is *requested* by an operator, *planned* once it has begun, and *waiting* while it
 //! cannot begin or continue.
 
-use holdfast_cluster::SplitFigures;
+use holdfast_cluster::SplitStats;
 
 use super::collect::{EncodeResult, MetricsWriter};
 
 /// Writes the splits that concern this node. `foreign_bytes` is the total size of the files that
 /// its replicas must rewrite, because they contain keys of the other half of a split.
 pub(super) fn encode(
-    figures: SplitFigures,
+    figures: SplitStats,
     foreign_bytes: u64,
     page: &mut MetricsWriter<'_>,
 ) -> EncodeResult {
-    let SplitFigures { requested, planned, waiting, published_total, void_total } = figures;
+    let SplitStats { requested, planned, waiting, published_total, void_total } = figures;
     let states = [("requested", requested), ("splitting", planned), ("waiting", waiting)];
     let states = states.map(|(state, count)| ([("state", state)], count));
     page.gauges("splits", "Splits that are requested, in progress or waiting", states)?;

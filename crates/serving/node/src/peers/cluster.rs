@@ -1,4 +1,4 @@
-//! Implements [`OtherNodes`], through which the control loops of `holdfast-cluster` read the state
+//! Implements [`PeerTransport`], through which the control loops of `holdfast-cluster` read the state
 //! of the peers and send them administrative requests.
 //!
 //! A method that returns [`PendingResponse`] fails at once if the request cannot be sent. Otherwise
@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt};
-use holdfast_cluster::{ClockSkew, Digests, OtherNodes, PendingResponse, Reach, Slots};
+use holdfast_cluster::{
+    ClockSkew, DigestStream, PeerTransport, PendingResponse, Reachability, SnapshotSlots,
+};
 use holdfast_model::{NodeId, RangeId};
 use holdfast_wire::peer::v1::{
     CreateReplicaRequest, CutStepRequest, CutStepResponse, DigestRequest, FoundRequest,
@@ -24,7 +26,7 @@ use tonic::{Response, Status};
 
 use super::transport::Transport;
 
-impl OtherNodes for Transport {
+impl PeerTransport for Transport {
     /// Keeps connections to `nodes` at these addresses, and to no others.
     fn set_nodes(&self, nodes: &BTreeMap<NodeId, String>) {
         self.set_nodes(nodes);
@@ -71,7 +73,7 @@ impl OtherNodes for Transport {
     }
 
     /// The snapshots that this node could begin to receive and to send now.
-    fn free_slots(&self) -> Slots {
+    fn free_slots(&self) -> SnapshotSlots {
         self.free_slots()
     }
 
@@ -107,7 +109,7 @@ impl OtherNodes for Transport {
     }
 
     /// The nodes that this one cannot reach, and those that each peer reports as unreachable.
-    fn reach(&self) -> Reach {
+    fn reach(&self) -> Reachability {
         self.reach()
     }
 
@@ -215,11 +217,11 @@ impl OtherNodes for Transport {
     }
 
     /// Closes the connections that `report` keeps for reuse.
-    fn end_reports(&self) {
+    fn close_report_connections(&self) {
         self.inner.report_clients.lock().clear();
     }
 
-    fn digest(&self, node: NodeId, request: DigestRequest) -> Result<Digests, String> {
+    fn digest(&self, node: NodeId, request: DigestRequest) -> Result<DigestStream, String> {
         let mut client = self.dial_node(node)?;
         let request_stream = async move {
             let responses = into_body(client.digest(request).await)?;

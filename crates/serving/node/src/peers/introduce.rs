@@ -224,7 +224,7 @@ impl TransportState {
         let node = peer.node;
         let before = identity.known_addresses();
         let admitted =
-            self.identity_pool.run_if_room(move || identity.admit_peer(&peer, &peer_records)).await;
+            self.identity_pool.try_run(move || identity.admit_peer(&peer, &peer_records)).await;
         let admitted = admitted.map_err(|e| IdentityError::Storage(e.to_string()))?;
         if let Err(error) = &admitted
             && self.identity.membership().map(|(_, own)| own) == error.refused_node()

@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::stream::{BoxStream, Stream, StreamExt, TryStreamExt};
-use holdfast_cluster::SystemHandler;
+use holdfast_cluster::PeerRequestHandler;
 use holdfast_cluster::versions::AnnouncedVersions;
 use holdfast_gateway::ForwardHandler;
 use holdfast_model::{ClusterId, NodeId, StoreId};
@@ -44,7 +44,7 @@ pub struct PeerService {
     /// The state of the transport.
     inner: Arc<TransportState>,
     /// The cluster's control loops.
-    system: Arc<dyn SystemHandler>,
+    system: Arc<dyn PeerRequestHandler>,
     /// The request router, which executes forwarded client operations.
     forward: Arc<dyn ForwardHandler>,
 }
@@ -53,7 +53,7 @@ impl PeerService {
     /// Creates a service for the transport's node, whose inbound handler must be set.
     pub fn new(
         transport: &Transport,
-        system: Arc<dyn SystemHandler>,
+        system: Arc<dyn PeerRequestHandler>,
         forward: Arc<dyn ForwardHandler>,
     ) -> Self {
         Self { inner: transport.inner.clone(), system, forward }

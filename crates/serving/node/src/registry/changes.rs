@@ -27,7 +27,7 @@ use holdfast_env::lock::Mutex;
 use holdfast_journal::GroupId;
 use holdfast_model::{RangeDescriptor, RangeId, ReplicaId};
 use holdfast_placement::may_create;
-use holdfast_replica::Hosted;
+use holdfast_replica::HostedReplica;
 use holdfast_wire::system::v1::ReplicaDescriptor;
 use tokio::sync::Notify;
 
@@ -250,7 +250,7 @@ impl Registry {
     /// *founder*, the one replica that does so. The replica that was first chosen may be gone.
     async fn initialize_if_founder(
         &self,
-        hosted: &Hosted,
+        hosted: &HostedReplica,
         descriptor: &ReplicaDescriptor,
     ) -> Result<(), RegistryError> {
         if descriptor.founder && !hosted.descriptor.founder {

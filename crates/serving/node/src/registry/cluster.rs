@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use holdfast_cluster::{LocalReplicas, RecoveringReplicas, Space};
+use holdfast_cluster::{DiskStatus, LocalReplicas, RecoveringReplicas};
 use holdfast_journal::GroupId;
 use holdfast_model::{RangeId, ReplicaId};
-use holdfast_replica::Hosted;
+use holdfast_replica::HostedReplica;
 use holdfast_wire::peer::v1::{EmptyRange, EntryId, ForcedRange, ReplicaSurvey, Room};
 use holdfast_wire::system::v1::{RemovedReplica, ReplicaDescriptor};
 
@@ -21,7 +21,7 @@ use super::Registry;
 
 impl LocalReplicas for Registry {
     /// Returns the running replicas.
-    fn hosted(&self) -> Arc<BTreeMap<RangeId, Arc<Hosted>>> {
+    fn hosted(&self) -> Arc<BTreeMap<RangeId, Arc<HostedReplica>>> {
         self.hosted()
     }
 
@@ -46,7 +46,7 @@ impl LocalReplicas for Registry {
     }
 
     /// Returns all replicas with a log in the journal, whether or not they run.
-    fn logged(&self) -> Vec<GroupId> {
+    fn replicas_with_log(&self) -> Vec<GroupId> {
         self.journal().groups()
     }
 
@@ -83,8 +83,8 @@ impl LocalReplicas for Registry {
     }
 
     /// Returns exact figures of disk space and health.
-    fn disk_status(&self) -> Space {
-        Space {
+    fn disk_status(&self) -> DiskStatus {
+        DiskStatus {
             // Bytes that can be written before the disk counts as full.
             room_bytes: self.room_bytes(),
             available_bytes: self.available_bytes(),
@@ -99,7 +99,7 @@ impl LocalReplicas for Registry {
             // The disk has not responded for seconds.
             does_disk_hang: self.does_disk_hang(),
             // It has not responded for a moment: the node keeps its leaderships, but takes no more.
-            is_disk_silent: self.is_disk_silent(),
+            is_disk_stalled: self.is_disk_stalled(),
             do_flushes_fail: self.do_flushes_fail(),
         }
     }

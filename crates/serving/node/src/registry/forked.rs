@@ -6,7 +6,7 @@
 //! operator. A *range* is a shard, and a [`GroupId`] identifies one replica of it.
 //!
 //! The *journal* is the write-ahead log that holds the Raft logs of all replicas of the node. The
-//! `Registry` holds those replicas, and `Hosted` is one that was opened. The *map* is the node's
+//! `Registry` holds those replicas, and `HostedReplica` is one that was opened. The *map* is the node's
 //! cached list of nodes and ranges.
 //!
 //! Invariants:
@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 use holdfast_env::Disk;
 use holdfast_journal::GroupId;
 use holdfast_model::{RangeId, ReplicaId};
-use holdfast_replica::Hosted;
+use holdfast_replica::HostedReplica;
 
 use super::{Registry, RegistryError};
 
@@ -68,7 +68,7 @@ impl Registry {
 
     /// Keeps the files of a stopped replica if it has forked, and returns whether it has. The
     /// caller has its range's lock.
-    pub(super) async fn keep_if_forked(&self, hosted: &Hosted) -> bool {
+    pub(super) async fn keep_if_forked(&self, hosted: &HostedReplica) -> bool {
         let Some(failure) = hosted.replica.failure().filter(|it| it.is_fork) else { return false };
         let group = hosted.group;
         self.inner.range_locks.assert_taken(group.range);
@@ -120,6 +120,6 @@ impl Registry {
         };
         let pool = self.inner.deps.pool.clone();
         // If the pool is busy, the next call tries again.
-        holdfast_runtime::spawn(async move { pool.run_if_room(forget).await });
+        holdfast_runtime::spawn(async move { pool.try_run(forget).await });
     }
 }

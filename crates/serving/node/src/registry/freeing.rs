@@ -19,7 +19,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use holdfast_lsm::Remains;
+use holdfast_lsm::GradualDeletion;
 use holdfast_runtime::Stop;
 
 use super::{Registry, RegistryError};
@@ -76,18 +76,20 @@ impl Registry {
             shrunk?;
         }
         let disk = self.inner.deps.environment.disk.clone();
-        self.run_blocking(move || Ok(holdfast_lsm::remove_remains(&*disk, &name)?)).await
+        self.run_blocking(move || Ok(holdfast_lsm::remove_abandoned(&*disk, &name)?)).await
     }
 
     /// Deletes files in small steps, with pauses: the log of all ranges is on the same disk.
     async fn shrink(&self, name: PathBuf) -> Result<(), RegistryError> {
         let environment = &self.inner.deps.environment;
         let disk = environment.disk.clone();
-        let mut remains = self.run_blocking(move || Ok(Remains::find(disk, &name)?)).await?;
+        let mut remains =
+            self.run_blocking(move || Ok(GradualDeletion::find(disk, &name)?)).await?;
         loop {
             let step = self.run_blocking(move || Ok((remains.shrink()?, remains)));
-            // `step_aside` runs the step and then pauses.
-            let (is_left, rest) = holdfast_runtime::step_aside(&*environment.clock, step).await?;
+            // `throttled_step` runs the step and then pauses.
+            let (is_left, rest) =
+                holdfast_runtime::throttled_step(&*environment.clock, step).await?;
             if !is_left {
                 return Ok(());
             }

@@ -166,7 +166,7 @@ impl InboundHandler for RegistryHandler {
         let stats = journal.stats();
         let is_filling = journal.usage() > journal.limit() / 2;
         let hosted = registry.hosted();
-        let ranges = hosted.values().map(|h| (h.group.range, h.replica.unwritten_for()));
+        let ranges = hosted.values().map(|h| (h.group.range, h.replica.time_since_last_write()));
         let is_quiet = is_quiet(ranges);
         JournalSyncStats {
             count: stats.syncs,
@@ -200,7 +200,9 @@ impl InboundHandler for RegistryHandler {
 /// range. Range 0, the cluster's metadata, does not count: each step of a replica move is written
 /// there.
 fn is_quiet(mut ranges: impl Iterator<Item = (RangeId, Duration)>) -> bool {
-    ranges.all(|(range, unwritten_for)| range == RangeId(0) || unwritten_for >= QUIET_AFTER)
+    ranges.all(|(range, time_since_last_write)| {
+        range == RangeId(0) || time_since_last_write >= QUIET_AFTER
+    })
 }
 
 fn route_of(node: NodeId, header: &SnapshotHeader) -> Route {

@@ -231,7 +231,7 @@ impl JobsShared {
             shortlist.expire();
         }
         if self.is_due(&self.memory_freed_at, MEMORY_REUSE_PERIOD) {
-            self.memory.free_unwanted();
+            self.memory.trim_memory_pool();
             self.seal_quiet();
         }
         let now = self.clock.monotonic();
@@ -321,7 +321,7 @@ impl JobsShared {
             }
             return NextStep::Again;
         };
-        if matches!(error, holdfast_lsm::Error::Void) {
+        if matches!(error, holdfast_lsm::Error::Invalidated) {
             // The engine was destroyed or replaced during the job, so nothing is left to do.
             return NextStep::Again;
         }
@@ -473,7 +473,7 @@ pub(super) fn flush(engine: &Engine, deadline: Deadline) -> holdfast_lsm::Result
     {
         match job.run() {
             // The engine was destroyed or replaced during the job, so nothing is left to do.
-            Err(holdfast_lsm::Error::Void) => break,
+            Err(holdfast_lsm::Error::Invalidated) => break,
             done => done?,
         }
     }

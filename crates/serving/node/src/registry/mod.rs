@@ -54,8 +54,8 @@ use holdfast_lsm::{Engine, Shared};
 use holdfast_model::{ClusterId, NodeId, RangeDescriptor, RangeId};
 use holdfast_placement::Refusal;
 use holdfast_replica::{
-    Admission, AppendBatcher, ApplyPools, BULK_THREADS, Deps, Failure, FatalHook, Hosted, Peers,
-    Replica, ReplicaOptions, WatchHistory,
+    Admission, AppendBatcher, ApplyPools, BULK_THREADS, Deps, Failure, FatalHook, HostedReplica,
+    Peers, Replica, ReplicaOptions, WatchHistory,
 };
 use holdfast_runtime::{Deadline, Pool, Priority, Reactors, Stop, Workers};
 use holdfast_wire::system::v1::ReplicaDescriptor;
@@ -195,7 +195,7 @@ struct RegistryState {
     watch_history: Arc<WatchHistory>,
     /// Batch the replicas' appends to the journal; one for each reactor.
     append_batchers: Vec<AppendBatcher>,
-    replicas: ArcSwap<BTreeMap<RangeId, Arc<Hosted>>>,
+    replicas: ArcSwap<BTreeMap<RangeId, Arc<HostedReplica>>>,
     /// Damaged replicas, which never run again, with the reason.
     retired: holdfast_env::lock::Mutex<BTreeMap<GroupId, String>>,
     /// The replicas whose history has forked, and whose files are kept (`forked.rs`).
@@ -295,7 +295,7 @@ impl Registry {
         self.inner.retired.lock().insert(group, reason.to_owned());
     }
 
-    fn insert(&self, hosted: Arc<Hosted>) {
+    fn insert(&self, hosted: Arc<HostedReplica>) {
         self.inner.replicas.rcu(|old| {
             let mut next = BTreeMap::clone(old);
             next.insert(hosted.group.range, hosted.clone());
@@ -308,7 +308,7 @@ impl Registry {
         &self,
         group: GroupId,
         descriptor: ReplicaDescriptor,
-    ) -> Result<Arc<Hosted>, RegistryError> {
+    ) -> Result<Arc<HostedReplica>, RegistryError> {
         let range = parse_range(&descriptor)?;
         let compaction = descriptor.compaction().into();
         let registry = self.clone();
@@ -320,7 +320,7 @@ impl Registry {
         let replica = replica.await?;
         self.inner.store.jobs.add(group, engine.clone());
         let journal = self.inner.store.journal.clone();
-        let hosted = Hosted { group, descriptor, range, replica, engine, journal };
+        let hosted = HostedReplica { group, descriptor, range, replica, engine, journal };
         let is_child = hosted.replica.options().is_child;
         // A founder initializes the Raft group. `defect!` is true only if a test enables this
         // seeded bug: the empty child of a split does so too.
@@ -365,7 +365,7 @@ impl Registry {
             .clone(),
             engine: engine.clone(),
             peers: inner.deps.peers.clone(),
-            relatives: Arc::new(RegistrySplitHost(Arc::downgrade(inner))),
+            split_host: Arc::new(RegistrySplitHost(Arc::downgrade(inner))),
             clock: inner.deps.environment.clock.clone(),
             entropy: inner.deps.environment.entropy.clone(),
             disk: inner.deps.environment.disk.clone(),
@@ -389,7 +389,7 @@ impl Registry {
     }
 
     /// Returns the running replicas by range.
-    pub fn hosted(&self) -> Arc<BTreeMap<RangeId, Arc<Hosted>>> {
+    pub fn hosted(&self) -> Arc<BTreeMap<RangeId, Arc<HostedReplica>>> {
         self.inner.replicas.load_full()
     }
 
@@ -452,10 +452,10 @@ impl Registry {
             }
             let retired = self.inner.store.journal.retired_groups();
             for (number, hosted) in self.hosted().values().enumerate() {
-                if hosted.replica.is_calm() && number % IDLE_MAINTENANCE_TICKS != tick {
+                if hosted.replica.is_quiescent() && number % IDLE_MAINTENANCE_TICKS != tick {
                     continue;
                 }
-                hosted.replica.tend();
+                hosted.replica.periodic_check();
                 visit(&hosted.replica);
                 if let Some(reason) = self.inner.store.jobs.corrupt(hosted.group) {
                     hosted.replica.report_damage(&reason);
@@ -471,7 +471,7 @@ impl Registry {
     }
 
     /// Stops routing to a replica that has failed, and reports it to operators as retired.
-    fn retire_failed(&self, hosted: &Arc<Hosted>, failure: &Failure) {
+    fn retire_failed(&self, hosted: &Arc<HostedReplica>, failure: &Failure) {
         self.retire(hosted.group, &failure.to_string());
         self.remove(hosted.group.range);
         if !failure.is_fork {
@@ -515,7 +515,7 @@ impl Registry {
 
     /// Flushes the memtables, so that the next start replays little. Begins no further flush after
     /// `deadline`. Blocks.
-    fn flush(&self, hosted: &BTreeMap<RangeId, Arc<Hosted>>, deadline: Deadline) {
+    fn flush(&self, hosted: &BTreeMap<RangeId, Arc<HostedReplica>>, deadline: Deadline) {
         for hosted in hosted.values() {
             if let Err(error) = jobs::flush(&hosted.engine, deadline) {
                 tracing::warn!(

@@ -2,7 +2,7 @@
 //!
 //! The `Registry` holds this node's replicas, each of which is a copy of one *range* (shard). A
 //! [`GroupId`] identifies a replica, its *descriptor* is the stored description from which it is
-//! opened, and [`Hosted`] is a running one. The *journal*, the shared write-ahead log, lists all
+//! opened, and [`HostedReplica`] is a running one. The *journal*, the shared write-ahead log, lists all
 //! replicas of the node. A replica that is *retired* counts as corrupt, and never runs again.
 //!
 //! Invariant: a replica that cannot be opened because the disk is full, or because there is no file
@@ -14,9 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
-use holdfast_env::lacks_room;
+use holdfast_env::is_out_of_space_or_descriptors;
 use holdfast_journal::GroupId;
-use holdfast_replica::{Error, Hosted};
+use holdfast_replica::{Error, HostedReplica};
 use holdfast_wire::system::v1::ReplicaDescriptor;
 
 use super::{OPENING_MAX, Registry, RegistryError};
@@ -58,7 +58,7 @@ impl Registry {
         &self,
         group: GroupId,
         descriptor: ReplicaDescriptor,
-        opened: Result<Arc<Hosted>, RegistryError>,
+        opened: Result<Arc<HostedReplica>, RegistryError>,
     ) -> Result<(), RegistryError> {
         match opened {
             Ok(hosted) => self.insert(hosted),
@@ -151,7 +151,7 @@ impl Registry {
 /// Whether the error is a lack of disk space or of file descriptors, so that the replica is intact.
 pub(super) fn is_lack_of_resources(error: &RegistryError) -> bool {
     match error {
-        RegistryError::Io(error) => lacks_room(error),
+        RegistryError::Io(error) => is_out_of_space_or_descriptors(error),
         RegistryError::Engine(error)
         | RegistryError::Replica(
             Error::Engine(error) | Error::Machine(holdfast_kv::Error::Engine(error)),

@@ -9,7 +9,7 @@
 //! For example, a range had replicas on nodes 1, 2 and 3, and nodes 2 and 3 are lost. Node 1 holds
 //! its replica and then forces it. The replica elects itself, and the cluster adds new followers.
 //!
-//! The `Registry` holds this node's replicas. A `GroupId` identifies one, and `Hosted` is a running
+//! The `Registry` holds this node's replicas. A `GroupId` identifies one, and `HostedReplica` is a running
 //! one. The recovery's *plan* for a range arrives as a `ForcedRange` or an `EmptyRange`.
 //!
 //! Forcing also appends commands. The last one, `Advance`, raises the range's revision to a
@@ -43,7 +43,7 @@ use holdfast_journal::{GroupId, LogPosition};
 use holdfast_kv::command::{Advance, Configure, SPLITS_APPLY_VERSION, Suspend};
 use holdfast_kv::{Command, RangeConfig};
 use holdfast_model::{History, RangeEpoch, RangeId, ReplicaId, Span};
-use holdfast_replica::{Error, Force, Hosted, Replica};
+use holdfast_replica::{Error, ForcedRecovery, HostedReplica, Replica};
 use holdfast_runtime::{Deadline, sleep};
 use holdfast_wire::peer::v1::{EmptyRange, EntryId, ForcedRange};
 
@@ -132,7 +132,7 @@ impl Registry {
         commands.extend(forced.suspended.then(|| Command::single(Suspend { order: 0 })));
         let ForcedRange { floor, outdates_leases, .. } = *forced;
         commands.push(Command::single(Advance { floor, order: 0, outdates_leases }));
-        self.restart_forced(&hosted, Force { term: forced.term, commands }).await.map(Some)
+        self.restart_forced(&hosted, ForcedRecovery { term: forced.term, commands }).await.map(Some)
     }
 
     /// Creates the only replica of a range without a survivor, and returns the entry of its
@@ -162,7 +162,7 @@ impl Registry {
         let EmptyRange { floor, outdates_leases, .. } = *empty;
         commands.push(Command::single(Advance { floor, order: 0, outdates_leases }));
         self.stop_for_restart(&hosted).await?;
-        self.restart_forced(&hosted, Force { term: empty.term, commands }).await
+        self.restart_forced(&hosted, ForcedRecovery { term: empty.term, commands }).await
     }
 
     /// Destroys a replica of a held range, and notes it as removed, whether or not it exists.
@@ -178,7 +178,7 @@ impl Registry {
     }
 
     /// Returns the replica `group` if it is listed as running.
-    pub(super) fn running(&self, group: GroupId) -> Option<Arc<Hosted>> {
+    pub(super) fn running(&self, group: GroupId) -> Option<Arc<HostedReplica>> {
         self.hosted().get(&group.range).filter(|hosted| hosted.group == group).cloned()
     }
 
@@ -186,7 +186,7 @@ impl Registry {
     /// span of `forced` includes that half only if no other range has a copy of it.
     async fn drop_orphaned_split(
         &self,
-        hosted: &Hosted,
+        hosted: &HostedReplica,
         forced: &ForcedRange,
     ) -> Result<(), RegistryError> {
         let kept = Span::new(forced.start, forced.end).filter(|_| forced.epoch != 0);
@@ -202,7 +202,11 @@ impl Registry {
     }
 
     /// Forces a replica after [`Registry::stop_for_restart`].
-    async fn restart_forced(&self, old: &Hosted, force: Force) -> Result<EntryId, RegistryError> {
+    async fn restart_forced(
+        &self,
+        old: &HostedReplica,
+        force: ForcedRecovery,
+    ) -> Result<EntryId, RegistryError> {
         let hosted = match self.restart(old, Some(force)).await {
             Ok(hosted) => hosted,
             // Nothing was applied. The replica still has data that a backup can read without a
@@ -229,13 +233,13 @@ impl Registry {
     }
 
     /// Stops a replica, and waits until everything that it has applied is durable.
-    async fn stop_for_restart(&self, hosted: &Hosted) -> Result<(), RegistryError> {
+    async fn stop_for_restart(&self, hosted: &HostedReplica) -> Result<(), RegistryError> {
         hosted.replica.stop().await;
         self.await_durable(hosted).await
     }
 
     /// Waits until everything that a stopped replica has applied is durable.
-    pub(super) async fn await_durable(&self, hosted: &Hosted) -> Result<(), RegistryError> {
+    pub(super) async fn await_durable(&self, hosted: &HostedReplica) -> Result<(), RegistryError> {
         let deadline = Deadline::after(RESTART_TIMEOUT);
         while !deadline.has_passed() {
             if hosted.replica.has_released_engine() {
@@ -255,9 +259,9 @@ impl Registry {
     /// Replaces a replica after [`Registry::stop_for_restart`]. The caller has its range's lock.
     async fn restart(
         &self,
-        old: &Hosted,
-        force: Option<Force>,
-    ) -> Result<Arc<Hosted>, RegistryError> {
+        old: &HostedReplica,
+        force: Option<ForcedRecovery>,
+    ) -> Result<Arc<HostedReplica>, RegistryError> {
         let group = old.group;
         if self.inner.retired.lock().contains_key(&group) {
             return Err(RegistryError::Retired(group));
@@ -274,11 +278,11 @@ impl Registry {
     /// Lists `replica`, which has taken over the engine of `old`, in its place.
     pub(super) async fn replace(
         &self,
-        old: &Hosted,
+        old: &HostedReplica,
         replica: Replica,
-    ) -> Result<Arc<Hosted>, RegistryError> {
+    ) -> Result<Arc<HostedReplica>, RegistryError> {
         self.inner.range_locks.assert_taken(old.group.range);
-        let hosted = Arc::new(Hosted {
+        let hosted = Arc::new(HostedReplica {
             group: old.group,
             descriptor: old.descriptor.clone(),
             range: old.range.clone(),
@@ -297,7 +301,7 @@ impl Registry {
 }
 
 /// Returns the commands that give a survivor the span and the epoch of `forced`, if it names any.
-fn configure_commands(hosted: &Hosted, forced: &ForcedRange) -> Vec<Command> {
+fn configure_commands(hosted: &HostedReplica, forced: &ForcedRange) -> Vec<Command> {
     let Some(span) = Span::new(forced.start, forced.end).filter(|_| forced.epoch != 0) else {
         return Vec::new();
     };
@@ -335,7 +339,7 @@ fn narrowing_commands(applied: RangeConfig, span: Span, epoch: RangeEpoch) -> Ve
 }
 
 /// Returns the entry since which a running replica is the only member of its range, if it is.
-fn sole_member_since(hosted: &Hosted) -> Option<EntryId> {
+fn sole_member_since(hosted: &HostedReplica) -> Option<EntryId> {
     let membership = hosted.replica.membership();
     let own = hosted.group.replica;
     let is_alone = membership.members.keys().eq([&own]) && !membership.is_joint();

@@ -2,7 +2,7 @@
 //! them. A leader that needs such a sector transfers its leadership.
 //!
 //! A *range* is a shard with its own Raft group. The `Registry` holds this node's replicas, a
-//! `Hosted` is one that is running, and a `GroupId` is a range ID with a replica ID. In a split,
+//! `HostedReplica` is one that is running, and a `GroupId` is a range ID with a replica ID. In a split,
 //! the *parent* is the replica that passes half of its data to a new one.
 //!
 //! Invariant: a bad sector never stops a replica. A node cannot know whether the other voters are
@@ -14,7 +14,7 @@ use std::time::Duration;
 use holdfast_env::lock::Mutex;
 use holdfast_journal::GroupId;
 use holdfast_model::NodeId;
-use holdfast_replica::Hosted;
+use holdfast_replica::HostedReplica;
 
 use super::Registry;
 
@@ -105,7 +105,7 @@ impl Registry {
 
     /// Returns the node of the connected voter that follows `hosted` in a cycle. If several voters
     /// have bad sectors, the leadership thus reaches one that has none.
-    fn next_voter(&self, hosted: &Hosted) -> Option<NodeId> {
+    fn next_voter(&self, hosted: &HostedReplica) -> Option<NodeId> {
         let (membership, own) = (hosted.replica.membership(), hosted.group.replica);
         let voters = membership.voters.last()?;
         let cycle = voters.range(own..).chain(voters.range(..own)).filter(|id| **id != own);

@@ -195,7 +195,7 @@ impl Registry {
     }
 
     /// Whether the disk has written nothing to the journal for a moment while data waited.
-    pub fn is_disk_silent(&self) -> bool {
+    pub fn is_disk_stalled(&self) -> bool {
         self.inner.space.disk_hangs.has_lasted(NO_LEADERSHIP_AFTER, self.now())
     }
 
@@ -248,7 +248,7 @@ impl Registry {
         let stats = journal.stats();
         space.sync_time.lock().check(&stats, now);
         space.journal_full.note(journal.is_out_of_space(), now);
-        space.logs_stalled.note(self.inner.admission.is_waiting_for_room(), now);
+        space.logs_stalled.note(self.inner.admission.is_waiting_for_journal_space(), now);
         space.flushes_fail.note(self.inner.store.jobs.has_failing_flush(), now);
         if space.flushes_fail.has_lasted(FLUSH_FAILURE_MAX, now) {
             space.flushes_fail_until_ms.store(millis(now + RECOVER_AFTER), Ordering::Relaxed);
@@ -354,7 +354,7 @@ impl Registry {
         self.journal().want_space(room == Room::None && can_flush);
         if room != before {
             space.room.store(room.into(), Ordering::Release);
-            self.inner.admission.refuse_growth(room == Room::None);
+            self.inner.admission.reject_new_data(room == Room::None);
             scarcest.log(before, room);
         }
     }

@@ -5,8 +5,8 @@
 //! range. When the parent applies the split, it hands the upper half of its data to the child. This
 //! module stops the child, installs that seed, and starts the child again.
 //!
-//! A *range* is a shard, and its *epoch* rises with each split. [`Seeding`] is one attempt to seed
-//! a child, and [`Heritage`] is the state besides data that the child inherits, such as its
+//! A *range* is a shard, and its *epoch* rises with each split. [`SeedAttempt`] is one attempt to seed
+//! a child, and [`InheritedState`] is the state besides data that the child inherits, such as its
 //! parent's clock. The *journal* holds the Raft logs of all replicas. A `GroupId` identifies one
 //! replica, and a *retired* replica never runs again.
 //!
@@ -30,7 +30,9 @@ use futures_util::future::{BoxFuture, join_all, try_join_all};
 use holdfast_env::defect;
 use holdfast_journal::GroupId;
 use holdfast_model::{RangeEpoch, RangeId, ReplicaId};
-use holdfast_replica::{Error, Failure, Heritage, Hosted, Relatives, Replica, Seeding};
+use holdfast_replica::{
+    Error, Failure, HostedReplica, InheritedState, Replica, SeedAttempt, SplitHost,
+};
 use holdfast_runtime::{sleep, spawn, stall_point};
 use holdfast_wire::system::v1::ReplicaDescriptor;
 use prost::Message;
@@ -53,7 +55,7 @@ impl RegistrySplitHost {
     }
 }
 
-impl Relatives for RegistrySplitHost {
+impl SplitHost for RegistrySplitHost {
     /// Returns the epoch of `range` in this node's cluster map.
     fn published_epoch(&self, range: RangeId) -> Option<RangeEpoch> {
         let map = self.0.upgrade()?.deps.map.load();
@@ -76,7 +78,7 @@ impl Relatives for RegistrySplitHost {
         is_before_split().unwrap_or(false)
     }
 
-    fn seed(&self, seeding: Seeding) -> BoxFuture<'static, Result<(), Error>> {
+    fn seed(&self, seeding: SeedAttempt) -> BoxFuture<'static, Result<(), Error>> {
         let registry = self.registry();
         Box::pin(async move { registry.ok_or_else(stopping)?.seed(seeding).await })
     }
@@ -130,7 +132,7 @@ impl Registry {
             && self.highest_removed(child.range) < Some(child.replica)
     }
 
-    async fn seed(&self, seeding: Seeding) -> Result<(), Error> {
+    async fn seed(&self, seeding: SeedAttempt) -> Result<(), Error> {
         let child = seeding.child();
         if defect!(APPLY_CREATES_CHILD) {
             self.create_missing(&seeding).await;
@@ -160,8 +162,8 @@ impl Registry {
     /// soon as the seed is durable.
     async fn seed_running(
         self,
-        seeding: Seeding,
-        child: Arc<Hosted>,
+        seeding: SeedAttempt,
+        child: Arc<HostedReplica>,
         lock: RangeLock,
         report: oneshot::Sender<Result<(), Error>>,
     ) {
@@ -169,27 +171,32 @@ impl Registry {
             Ok(staged) => staged,
             Err(error) => return drop(report.send(Err(error))),
         };
-        let (seeded, heritage) = staged.install(&child.replica).await;
+        let (seeded, inherited_state) = staged.install(&child.replica).await;
         if self.inner.deps.identity.fence().isolates(child.group.range) {
             // A disaster recovery has isolated the range. It inspects the child as soon as the
             // parent is done, so the child must be running by then.
-            self.restart_child(&child, heritage, lock).await;
+            self.restart_child(&child, inherited_state, lock).await;
             drop(report.send(seeded));
         } else {
             drop(report.send(seeded));
             stall_point("node restarts a seeded child").await;
-            self.restart_child(&child, heritage, lock).await;
+            self.restart_child(&child, inherited_state, lock).await;
         }
     }
 
     /// Replaces a child that was stopped for its seed. Between two attempts its range is unlocked,
     /// so that it can be destroyed, or restarted by another task.
-    async fn restart_child(&self, old: &Arc<Hosted>, heritage: Heritage, mut lock: RangeLock) {
+    async fn restart_child(
+        &self,
+        old: &Arc<HostedReplica>,
+        inherited_state: InheritedState,
+        mut lock: RangeLock,
+    ) {
         let group = old.group;
         let is_stopped = || self.running(group).is_some_and(|hosted| Arc::ptr_eq(&hosted, old));
         let mut has_failed = false;
         while is_stopped() && !self.inner.is_shut_down.load(Ordering::SeqCst) {
-            let Err(error) = self.open_child(old, heritage).await else {
+            let Err(error) = self.open_child(old, inherited_state).await else {
                 // The rewrite of its tables begins even if nothing is written to it.
                 return self.inner.store.jobs.hook()();
             };
@@ -209,17 +216,21 @@ impl Registry {
         }
     }
 
-    async fn open_child(&self, old: &Hosted, heritage: Heritage) -> Result<(), RegistryError> {
+    async fn open_child(
+        &self,
+        old: &HostedReplica,
+        inherited_state: InheritedState,
+    ) -> Result<(), RegistryError> {
         // A snapshot and entries may have arrived just before it stopped.
         self.await_durable(old).await?;
         let options = self.options(old.group, &old.descriptor)?;
         let deps = self.deps_for(&old.engine, old.group);
-        let replica = Replica::open_child(options, deps, heritage).await?;
+        let replica = Replica::open_child(options, deps, inherited_state).await?;
         self.replace(old, replica).await.map(drop)
     }
 
     /// Creates a child that does not exist, for a defect that tests switch on.
-    async fn create_missing(&self, seeding: &Seeding) {
+    async fn create_missing(&self, seeding: &SeedAttempt) {
         let (parent, child) = (seeding.parent(), seeding.child());
         let _lock = self.inner.range_locks.take(child.range).await;
         let journal = self.journal();

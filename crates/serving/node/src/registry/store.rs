@@ -219,7 +219,7 @@ impl NodeStorage {
             if let Some(group) = forked_in(&*self.environment.disk, &path) {
                 forked.insert(group);
             } else if !known.contains(&path)
-                && !holdfast_lsm::is_remains(&path)
+                && !holdfast_lsm::is_abandoned_dir(&path)
                 && !is_volume_entry(&path)
             {
                 tracing::warn!(
@@ -235,7 +235,7 @@ impl NodeStorage {
     /// space is not free yet.
     pub(super) fn abandoned_dirs(&self) -> Result<Vec<PathBuf>, RegistryError> {
         let mut found = self.environment.disk.list(&self.ranges_dir())?;
-        found.retain(|path| holdfast_lsm::is_remains(path));
+        found.retain(|path| holdfast_lsm::is_abandoned_dir(path));
         Ok(found)
     }
 
@@ -294,7 +294,7 @@ impl Work for JournalWork {
         // Only simulations choose this: the write and its sync are then separate steps.
         let is_split = buggify::is_chosen(Variant::SlowSync);
         match if is_split { self.writer.half_step() } else { self.writer.step() } {
-            Ok(Step::Wrote { .. } | Step::Unsynced | Step::Tended) => NextStep::Again,
+            Ok(Step::Wrote { .. } | Step::Unsynced | Step::Maintained) => NextStep::Again,
             Ok(Step::Idle { next: None }) if self.is_stopping.load(Ordering::Acquire) => {
                 NextStep::End
             }

@@ -4,7 +4,7 @@
 //!
 //! A replica is *running*, *closed* (it exists but does not run now), or *retired* (it has lost
 //! data). It is *held* while the node drops its Raft messages for the recovery, and *suspended*
-//! while its range rejects clients. The `Registry` manages this node's replicas, and `Hosted` is a
+//! while its range rejects clients. The `Registry` manages this node's replicas, and `HostedReplica` is a
 //! running one. A replica's *descriptor* is the metadata that it was created with.
 
 use std::collections::BTreeSet;
@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use futures_util::stream::{self, StreamExt};
 use holdfast_journal::GroupId;
 use holdfast_model::millis;
-use holdfast_replica::{Hosted, MembershipInfo, highest_term};
+use holdfast_replica::{HostedReplica, MembershipInfo, highest_term};
 use holdfast_wire::peer::v1::replica_survey::State;
 use holdfast_wire::peer::v1::{
     EntryId, ReplicaSurvey, SurveyedConfig, SurveyedCuts, SurveyedMembership, VoterSet,
@@ -74,7 +74,7 @@ impl Registry {
         }
     }
 
-    fn survey_running(&self, hosted: &Hosted, logged: ReplicaSurvey) -> ReplicaSurvey {
+    fn survey_running(&self, hosted: &HostedReplica, logged: ReplicaSurvey) -> ReplicaSurvey {
         let replica = &hosted.replica;
         let status = replica.status();
         let now = self.inner.deps.environment.clock.monotonic();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holdfast_gateway::api::{ApiError, Call, EtcdRead, Write};
+use holdfast_gateway::api::{ApiError, CallContext, EtcdRead, Write};
 use holdfast_gateway::auth::Identity;
 use holdfast_kv::command::{
     Compact, Comparison, EtcdAlarm, EtcdAlarmAction, EtcdAlarmKind, EtcdCompare, EtcdDelete,
@@ -14,9 +14,9 @@ use holdfast_runtime::Deadline;
 
 use super::harness::Running;
 
-fn call() -> Call {
+fn call() -> CallContext {
     let deadline = Deadline::after(Duration::from_secs(10));
-    Call { identity: Identity::ANONYMOUS, deadline, direct: false }
+    CallContext { identity: Identity::ANONYMOUS, deadline, direct: false }
 }
 
 fn put(key: &'static str, value: &'static str) -> EtcdStep {

@@ -10,7 +10,7 @@ use holdfast_env::real::RealDisk;
 use holdfast_grpc::ClientPort;
 use holdfast_node::config::Config;
 use holdfast_node::sealed::{self, Kind};
-use holdfast_node::{Node, StartError, World};
+use holdfast_node::{Node, Platform, StartError};
 use holdfast_testnode::{PEER_PORT, Site, ready, reserve_host, world};
 use holdfast_wire::v1;
 use prost::Message;
@@ -105,7 +105,7 @@ impl Running {
             adapters: Vec::new(),
         };
         let more_ports = ports.iter().map(port).collect();
-        let node = machine.try_start(World { more_ports, ..world() }, true, &[]).await.unwrap();
+        let node = machine.try_start(Platform { more_ports, ..world() }, true, &[]).await.unwrap();
         (Self { node, machine }, ports)
     }
 
@@ -190,7 +190,7 @@ impl Stopped {
 
     async fn try_start(
         &self,
-        world: World,
+        world: Platform,
         single: bool,
         sets: &[&str],
     ) -> Result<Node, StartError> {

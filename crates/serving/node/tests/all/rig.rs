@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use holdfast_cluster::{BootstrapSettings, Digests, SystemHandler};
+use holdfast_cluster::{BootstrapSettings, DigestStream, PeerRequestHandler};
 use holdfast_env::lock::Mutex;
 use holdfast_env::sim::{SimDisk, SimEntropy};
 use holdfast_env::{Clock, Disk};
@@ -194,8 +194,8 @@ pub const REMOVED: NodeId = NodeId(66);
 
 struct Services;
 
-impl SystemHandler for Services {
-    fn found(&self, _: wire::FoundRequest) -> BoxFuture<'static, wire::FoundResponse> {
+impl PeerRequestHandler for Services {
+    fn bootstrap(&self, _: wire::FoundRequest) -> BoxFuture<'static, wire::FoundResponse> {
         Box::pin(async { wire::FoundResponse { refused: true, ..Default::default() } })
     }
 
@@ -218,7 +218,7 @@ impl SystemHandler for Services {
         Box::pin(async { wire::CutStepResponse::default() })
     }
 
-    fn digest(&self, _: wire::DigestRequest) -> Digests {
+    fn digest(&self, _: wire::DigestRequest) -> DigestStream {
         futures_util::stream::empty().boxed()
     }
 

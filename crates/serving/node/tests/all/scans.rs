@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use holdfast_gateway::api::{Call, Scan};
+use holdfast_gateway::api::{CallContext, Scan};
 use holdfast_gateway::auth::Identity;
 use holdfast_runtime::Deadline;
 use holdfast_testnode::eventually;
@@ -78,7 +78,7 @@ async fn folders_of_long_values_have_their_place_among_the_keys_in_either_direct
     }
     for reverse in [false, true] {
         let deadline = Deadline::after(Duration::from_secs(60));
-        let call = Call { identity: Identity::ANONYMOUS, deadline, direct: false };
+        let call = CallContext { identity: Identity::ANONYMOUS, deadline, direct: false };
         let scan = Scan { delimiter: "/".into(), reverse, ..Scan::default() };
         let (mut folders, mut keys) = (Vec::new(), Vec::new());
         let mut pages = running.node.gateway().scan(&call, scan);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use holdfast_gateway::api::{
-    ApiError, Call, Get, Session as _, SessionFor, SessionSubject, SessionTag, Write,
+    ApiError, CallContext, Get, Session as _, SessionByKey, SessionSubject, SessionTag, Write,
 };
 use holdfast_gateway::auth::Identity;
 use holdfast_kv::command::{self, Txn, TxnOperation, TxnStep};
@@ -54,14 +54,14 @@ impl<'a> Keyspace<'a> {
     pub async fn open(self, client: u8, key: &str) -> Result<SessionTag, ApiError> {
         let client = ClientId::from_bytes(&[client; 16]).unwrap();
         let subject = SessionSubject::Key(bytes(key));
-        let session = SessionFor { keyspace: self.name.into(), subject, client };
+        let session = SessionByKey { keyspace: self.name.into(), subject, client };
         self.node.node.gateway().open_for(&call(), session).await?;
         Ok(SessionTag { client, seq: 1, watermark: 1 })
     }
 
     pub async fn send(
         self,
-        call: &Call,
+        call: &CallContext,
         txn: &Txn,
         session: Option<SessionTag>,
     ) -> Result<TxnOutcome, ApiError> {
@@ -81,7 +81,7 @@ impl<'a> Keyspace<'a> {
 
     pub async fn entry(self, key: &str) -> Option<Entry> {
         let get = Get { keyspace: self.name.into(), key: bytes(key), ..Get::default() };
-        let call = Call { identity: Identity::system(), ..call() };
+        let call = CallContext { identity: Identity::system(), ..call() };
         self.node.node.gateway().get(&call, get).await.unwrap().value.entry
     }
 
@@ -91,8 +91,12 @@ impl<'a> Keyspace<'a> {
     }
 }
 
-pub fn call() -> Call {
-    Call { identity: Identity::ANONYMOUS, deadline: Deadline::after(PATIENCE), direct: false }
+pub fn call() -> CallContext {
+    CallContext {
+        identity: Identity::ANONYMOUS,
+        deadline: Deadline::after(PATIENCE),
+        direct: false,
+    }
 }
 
 /// Returns a key with `prefix` in each quarter of the ring.

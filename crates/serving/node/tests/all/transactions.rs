@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use holdfast_env::Entropy;
 use holdfast_env::sim::SimEntropy;
-use holdfast_gateway::api::{ApiError, Session as _, SessionOf, SessionTag, Write};
+use holdfast_gateway::api::{ApiError, Session as _, SessionInRange, SessionTag, Write};
 use holdfast_kv::command::{Finish, Forget, Prepare, RangeRead, Resolve, TxnOperation};
 use holdfast_kv::{Entry, Operation, TxnOutcome, TxnResult};
 use holdfast_model::limits::REQUEST_BYTES_MAX;
@@ -154,7 +154,7 @@ async fn session_at_a_written_key_serves_the_home() {
         let gateway = node.node.gateway();
         let range = gateway.range_of_key(&call(), "four", home.as_bytes()).await.unwrap();
         let at_home =
-            SessionOf { keyspace: "four".into(), range, client: session.client, watermark: 0 };
+            SessionInRange { keyspace: "four".into(), range, client: session.client, watermark: 0 };
         gateway.close(&call(), at_home).await.unwrap();
         let next = SessionTag { seq: 2, ..session };
         assert_eq!(space.send(&call(), &request, Some(next)).await.err(), expired);

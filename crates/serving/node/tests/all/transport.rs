@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use holdfast_cluster::OtherNodes;
+use holdfast_cluster::PeerTransport;
 use holdfast_gateway::{ForwardError, ForwardSender};
 use holdfast_model::{ClusterId, NodeId};
 use holdfast_node::peers::{JournalSyncStats, PeerVerdict};
@@ -287,7 +287,7 @@ async fn reports_share_a_connection_as_long_as_it_answers() {
     holdfast_runtime::sleep(WHILE).await;
     let report = || async {
         let request = ReportRequest { cluster_id: CLUSTER.to_bytes().to_vec().into() };
-        let asked = OtherNodes::report(&one.transport, NodeId(2), request).unwrap();
+        let asked = PeerTransport::report(&one.transport, NodeId(2), request).unwrap();
         matches!(holdfast_runtime::timeout(LIMIT, asked).await, Ok(Ok(_)))
     };
     let connections = net.connections();
@@ -300,7 +300,7 @@ async fn reports_share_a_connection_as_long_as_it_answers() {
     net.set(Weather::Fine);
     assert!(report().await && report().await);
     assert_eq!(net.connections(), connections + 2, "the first one may never answer again");
-    one.transport.end_reports();
+    one.transport.close_report_connections();
     assert!(report().await);
     assert_eq!(net.connections(), connections + 3);
 }

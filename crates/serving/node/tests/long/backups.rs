@@ -4,8 +4,9 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt};
 use holdfast_gateway::api::{
-    ApiError, Call, DeletePrefix, Fill, Get, Items, Kv as _, Lease as _, LeaseGrant, Lock as _,
-    LockAcquire, LockName, RangeRequest, ReadLevel, ReadOptions, Scan, Watch, WatchItem, Write,
+    ApiError, ApiStream, CallContext, DeletePrefix, Fill, Get, Kv as _, Lease as _, LeaseGrant,
+    Lock as _, LockAcquire, LockName, RangeRequest, ReadLevel, ReadOptions, Scan, Watch, WatchItem,
+    Write,
 };
 use holdfast_gateway::auth::Identity;
 use holdfast_kv::command::{Advance, Compact, Mark, Put};
@@ -25,11 +26,11 @@ use super::{roles, users};
 /// Less than the wall time in microseconds in any year since 2020.
 const FLOOR_MIN: u64 = 1_500_000_000_000_000;
 
-fn call(identity: Identity) -> Call {
-    Call { identity, deadline: Deadline::after(PATIENCE), direct: false }
+fn call(identity: Identity) -> CallContext {
+    CallContext { identity, deadline: Deadline::after(PATIENCE), direct: false }
 }
 
-fn anonymous() -> Call {
+fn anonymous() -> CallContext {
     call(Identity::ANONYMOUS)
 }
 
@@ -105,7 +106,7 @@ impl Space {
     }
 
     /// Opens a watch of all keys, and returns it after its first item.
-    async fn watch(self, node: &Running, resume_token: Bytes) -> Items<WatchItem> {
+    async fn watch(self, node: &Running, resume_token: Bytes) -> ApiStream<WatchItem> {
         let keyspace = self.name.to_owned();
         let watch = Watch { keyspace, prefix: true, resume_token, ..Watch::default() };
         let mut items = node.node.gateway().watch(&anonymous(), watch);
@@ -135,7 +136,7 @@ fn keep(holder: &'static str) -> Mark {
 
 async fn page(
     node: &Running,
-    who: &Call,
+    who: &CallContext,
     request: BackupReadRequest,
 ) -> Result<v1::BackupReadResponse, ApiError> {
     Ok(node.node.gateway().backup_read(who, request).await?.page)
@@ -161,7 +162,7 @@ async fn versions(nodes: &[Running], mut request: BackupReadRequest) -> Vec<(Byt
 }
 
 /// Returns the error that ends a watch, and its resume token.
-async fn end_of(mut items: Items<WatchItem>) -> (ApiError, Bytes) {
+async fn end_of(mut items: ApiStream<WatchItem>) -> (ApiError, Bytes) {
     loop {
         match timeout(PATIENCE, items.next()).await.unwrap().unwrap().unwrap() {
             WatchItem::Canceled { error, resume_token } => return (error, resume_token),
@@ -415,7 +416,7 @@ async fn marks_that_hold_space_are_released_if_a_disk_is_full() {
 }
 
 /// Adds a user who may back up all keyspaces; returns its API key.
-async fn add_backup_user(node: &Running, root: &Call) -> String {
+async fn add_backup_user(node: &Running, root: &CallContext) -> String {
     let name = || "backup".to_owned();
     let permission = v1::Permission { keyspace: "*".into(), backup: true, ..Default::default() };
     let mut key = String::new();
@@ -448,17 +449,18 @@ async fn backup_needs_its_permission_and_history_needs_only_read() {
         let read = page(node, &anonymous(), team.full()).await;
         assert!(read.is_err_and(|error| error.to_string().contains("has its own users")));
         assert!(team.fill(node, Fill::Suspend).await.is_err_and(|e| e.is_unauthenticated()));
-        let root = roles::showing(node, &users::login(node, "root").await.unwrap());
+        let root = roles::presenting_token(node, &users::login(node, "root").await.unwrap());
         assert!(page(node, &root, own_users.clone()).await.is_ok());
     }
 
     let [root, anna] = roles::populate(&nodes[0]).await;
-    let backup = add_backup_user(&nodes[0], &roles::showing(&nodes[0], &root)).await;
+    let backup = add_backup_user(&nodes[0], &roles::presenting_token(&nodes[0], &root)).await;
     let history = BackupReadRequest { prefix: "a/".into(), ..space.full() };
     let denied = Some(ApiError::PermissionDenied);
     for node in &nodes {
-        let [root, anna, backup] = [&root, &anna, &backup].map(|key| roles::showing(node, key));
-        let error = async |who: &Call, request| page(node, who, request).await.err();
+        let [root, anna, backup] =
+            [&root, &anna, &backup].map(|key| roles::presenting_token(node, key));
+        let error = async |who: &CallContext, request| page(node, who, request).await.err();
         assert!(error(&anonymous(), history.clone()).await.unwrap().is_unauthenticated());
         assert_eq!(page(node, &anna, history.clone()).await.unwrap().versions.len(), 1);
         let at_mark = BackupReadRequest { upto: Some(marked), ..history.clone() };

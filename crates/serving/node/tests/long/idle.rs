@@ -8,7 +8,7 @@ use holdfast_env::Clock;
 use holdfast_env::lock::Mutex;
 use holdfast_env::real::RealClock;
 use holdfast_model::RangeId;
-use holdfast_replica::Hosted;
+use holdfast_replica::HostedReplica;
 use holdfast_runtime::spawn;
 use holdfast_testnode::eventually;
 
@@ -16,7 +16,7 @@ use super::cluster::{cluster_on, three};
 use super::harness::{Running, get, put};
 
 /// Returns a node's replicas, without that of range 0, which the nodes themselves use.
-fn hosted(node: &Running) -> Vec<Arc<Hosted>> {
+fn hosted(node: &Running) -> Vec<Arc<HostedReplica>> {
     let hosted = node.node.registry().hosted();
     hosted.values().filter(|hosted| hosted.group.range != RangeId(0)).cloned().collect()
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_gateway::api::{Call, Get, Write};
+use holdfast_gateway::api::{CallContext, Get, Write};
 use holdfast_gateway::auth::Identity;
 use holdfast_kv::command::{Operation, Put, Txn, TxnOperation, TxnStep};
 use holdfast_model::{ReplicaRole, SYSTEM_KEYSPACE};
@@ -18,9 +18,9 @@ use super::harness::{Running, get, put};
 
 const NEWCOMER: u64 = 5_000;
 
-pub fn call() -> Call {
+pub fn call() -> CallContext {
     let deadline = Deadline::after(Duration::from_secs(20));
-    Call { identity: Identity::system(), deadline, direct: false }
+    CallContext { identity: Identity::system(), deadline, direct: false }
 }
 
 fn replica_key(id: u64) -> String {

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use holdfast_gateway::api::{ApiError, Call, Get, Items, Password, Scan, Watch, WatchItem, Write};
+use holdfast_gateway::api::{
+    ApiError, ApiStream, CallContext, Get, Password, Scan, Watch, WatchItem, Write,
+};
 use holdfast_gateway::auth::Identity;
 use holdfast_gateway::roles::exported;
 use holdfast_kv::command::Put;
@@ -17,11 +19,11 @@ use holdfast_wire::v1::{self, ErrorCode};
 use super::cluster::three;
 use super::harness::Running;
 
-fn call(identity: Identity) -> Call {
-    Call { identity, deadline: Deadline::after(PATIENCE), direct: false }
+fn call(identity: Identity) -> CallContext {
+    CallContext { identity, deadline: Deadline::after(PATIENCE), direct: false }
 }
 
-fn anybody() -> Call {
+fn anybody() -> CallContext {
     call(Identity::ANONYMOUS)
 }
 
@@ -53,12 +55,12 @@ fn replacement(name: &str, with: &str, with_id: u64) -> v1::ReplaceKeyspaceReque
 /// Repeats a replacement while the node is not ready for it. Returns the name of the replaced one.
 async fn replace(
     node: &Running,
-    who: &Call,
+    who: &CallContext,
     request: v1::ReplaceKeyspaceRequest,
 ) -> Result<String, ApiError> {
     loop {
         match node.node.gateway().change(who, request.clone()).await {
-            Err(error) if error.is_elsewhere() && !who.deadline.has_passed() => {
+            Err(error) if error.may_retry_elsewhere() && !who.deadline.has_passed() => {
                 holdfast_runtime::sleep(Duration::from_millis(20)).await;
             }
             result => return result.map(|response| response.replaced),
@@ -67,7 +69,12 @@ async fn replace(
 }
 
 /// Writes `value` under the key `k`, and returns its revision.
-async fn put(node: &Running, who: &Call, keyspace: &str, value: &str) -> Result<u64, ApiError> {
+async fn put(
+    node: &Running,
+    who: &CallContext,
+    keyspace: &str,
+    value: &str,
+) -> Result<u64, ApiError> {
     let operation =
         Put { key: "k".into(), value: value.to_owned().into(), ..Put::default() }.into();
     let write = Write { keyspace: keyspace.into(), operation, session: None };
@@ -80,7 +87,7 @@ async fn value(node: &Running, keyspace: &str) -> String {
     String::from_utf8(entry.unwrap_or_default().value.to_vec()).unwrap()
 }
 
-async fn end_of(mut items: Items<WatchItem>) -> ErrorCode {
+async fn end_of(mut items: ApiStream<WatchItem>) -> ErrorCode {
     let end = async {
         loop {
             match items.next().await.expect("it ends with a reason") {
@@ -107,7 +114,7 @@ async fn node_with_an_old_map_acknowledges_no_lost_write() {
     stale.node.map().publish(frozen);
 
     replace(&nodes[0], &anybody(), replacement("shop", "copy", copy)).await.unwrap();
-    let brief = Call { deadline: Deadline::after(Duration::from_secs(1)), ..anybody() };
+    let brief = CallContext { deadline: Deadline::after(Duration::from_secs(1)), ..anybody() };
     let lost = put(stale, &brief, "shop", "lost").await;
     assert!(lost.is_err(), "{lost:?}");
     assert_eq!(value(&nodes[1], "shop").await, "");
@@ -121,7 +128,7 @@ async fn swapped_keyspaces_survive_a_restart_move_their_replicas_and_swap_back()
     let node = Running::single().await;
     let shop = create(&node, keyspace("shop", 2, false)).await;
     let copy = create(&node, keyspace("copy", 1, true)).await;
-    let brief = Call { deadline: Deadline::after(Duration::from_millis(200)), ..anybody() };
+    let brief = CallContext { deadline: Deadline::after(Duration::from_millis(200)), ..anybody() };
     assert!(put(&node, &brief, "copy", "early").await.is_err());
     let old = put(&node, &anybody(), "shop", "old").await.unwrap();
     let watch = Watch { keyspace: "shop".into(), prefix: true, ..Watch::default() };
@@ -229,9 +236,9 @@ async fn permissions_follow_the_name_and_users_move_to_another_cluster() {
         keys.push(change(Change::AddKey(v1::AddKey { user, note: String::new() })).await);
     }
     change(Change::Enabled(true)).await;
-    let showing =
+    let presenting_token =
         |node: &Running, key: &str| call(node.node.gateway().caller(None, Some(key.as_bytes())));
-    let [of_shop, of_copy, root] = [0, 1, 2].map(|user| showing(&source, &keys[user]));
+    let [of_shop, of_copy, root] = [0, 1, 2].map(|user| presenting_token(&source, &keys[user]));
     for who in [&of_shop, &of_copy] {
         let refusal = replace(&source, who, replacement("shop", "copy", copy)).await;
         assert_eq!(refusal, Err(ApiError::PermissionDenied));
@@ -252,7 +259,7 @@ async fn permissions_follow_the_name_and_users_move_to_another_cluster() {
     let target = Running::single().await;
     create(&target, keyspace("ready", 1, true)).await;
     let gateway = target.node.gateway();
-    let import = async |who: Call, content| {
+    let import = async |who: CallContext, content| {
         let request = v1::ImportUsersRequest { content, ..<_>::default() };
         let imported = gateway.import_users(&who, request).await;
         imported.map(|response| response.imported).map_err(|error| error.info().code())
@@ -261,9 +268,12 @@ async fn permissions_follow_the_name_and_users_move_to_another_cluster() {
     assert_eq!(import(anybody(), content().slice(..40)).await, Err(ErrorCode::Invalid));
     assert_eq!(import(anybody(), content()).await, Ok(true));
     assert_eq!(import(anybody(), content()).await, Err(ErrorCode::Unauthenticated));
-    assert_eq!(import(showing(&target, &keys[2]), content()).await, Ok(true));
-    assert_eq!(import(showing(&target, &keys[2]), <_>::default()).await, Ok(false));
-    assert_eq!(import(showing(&target, &token), content()).await, Err(ErrorCode::Unauthenticated));
+    assert_eq!(import(presenting_token(&target, &keys[2]), content()).await, Ok(true));
+    assert_eq!(import(presenting_token(&target, &keys[2]), <_>::default()).await, Ok(false));
+    assert_eq!(
+        import(presenting_token(&target, &token), content()).await,
+        Err(ErrorCode::Unauthenticated)
+    );
     gateway.login(&anybody(), "shop", password()).await.unwrap();
     source.stop().await;
     target.stop().await;

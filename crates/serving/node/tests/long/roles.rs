@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use holdfast_gateway::api::{
-    ApiError, Call, Get, Items, Lease as _, LeaseGrant, Lock as _, LockAcquire, LockName, Password,
-    ReadLevel, ReadOptions, Watch, WatchItem, Write,
+    ApiError, ApiStream, CallContext, Get, Lease as _, LeaseGrant, Lock as _, LockAcquire,
+    LockName, Password, ReadLevel, ReadOptions, Watch, WatchItem, Write,
 };
 use holdfast_gateway::auth::Identity;
 use holdfast_kv::Operation;
@@ -19,23 +19,23 @@ use holdfast_wire::v1::{self, ErrorCode, Permission};
 use super::cluster::three;
 use super::harness::Running;
 
-fn call(identity: Identity) -> Call {
-    Call { identity, deadline: Deadline::after(Duration::from_secs(30)), direct: false }
+fn call(identity: Identity) -> CallContext {
+    CallContext { identity, deadline: Deadline::after(Duration::from_secs(30)), direct: false }
 }
 
 /// A call that shows a token or an API key to `node`.
-pub fn showing(node: &Running, shown: &str) -> Call {
+pub fn presenting_token(node: &Running, shown: &str) -> CallContext {
     call(node.node.gateway().caller(None, Some(shown.as_bytes())))
 }
 
-pub async fn change(node: &Running, who: &Call, change: Change) -> Result<String, ApiError> {
+pub async fn change(node: &Running, who: &CallContext, change: Change) -> Result<String, ApiError> {
     let request = v1::ChangeUsersRequest { change: Some(change) };
     Ok(node.node.gateway().change_users(who, request).await?.key)
 }
 
 async fn put_at(
     node: &Running,
-    who: &Call,
+    who: &CallContext,
     keyspace: &str,
     key: &'static str,
 ) -> Option<ErrorCode> {
@@ -45,7 +45,7 @@ async fn put_at(
     Some(refused.info().code())
 }
 
-async fn get(node: &Running, who: &Call, key: &'static str) -> Option<ErrorCode> {
+async fn get(node: &Running, who: &CallContext, key: &'static str) -> Option<ErrorCode> {
     let get = Get { key: key.into(), ..Get::default() };
     Some(node.node.gateway().get(who, get).await.err()?.info().code())
 }
@@ -83,13 +83,13 @@ pub async fn populate(node: &Running) -> [String; 2] {
     keys.try_into().unwrap()
 }
 
-fn watch(node: &Running, who: &Call) -> Items<WatchItem> {
+fn watch(node: &Running, who: &CallContext) -> ApiStream<WatchItem> {
     let watch = Watch { key: "a/".into(), prefix: true, ..Watch::default() };
     node.node.gateway().watch(who, watch)
 }
 
 /// Returns the error that ends a watch.
-async fn end_of(mut items: Items<WatchItem>) -> ErrorCode {
+async fn end_of(mut items: ApiStream<WatchItem>) -> ErrorCode {
     let end = async {
         loop {
             match items.next().await.expect("it ends with a reason") {
@@ -108,7 +108,7 @@ async fn every_node_judges_by_the_same_users_and_ends_what_is_no_longer_allowed(
     let (denied, nobody) = (Some(ErrorCode::PermissionDenied), call(Identity::ANONYMOUS));
     let mut watches = Vec::new();
     for node in &nodes {
-        let (root, anna) = (showing(node, &root), showing(node, &anna));
+        let (root, anna) = (presenting_token(node, &root), presenting_token(node, &anna));
         for keyspace in ["", ETCD_KEYSPACE] {
             assert_eq!(put_at(node, &anna, keyspace, "a/1").await, None);
             assert_eq!(put_at(node, &anna, keyspace, "b").await, denied);
@@ -124,12 +124,12 @@ async fn every_node_judges_by_the_same_users_and_ends_what_is_no_longer_allowed(
     }
     // The last part of a key is its secret.
     let id = anna.split('_').nth(1).unwrap().to_owned();
-    change(&nodes[1], &showing(&nodes[1], &root), Change::DeleteKey(id)).await.unwrap();
+    change(&nodes[1], &presenting_token(&nodes[1], &root), Change::DeleteKey(id)).await.unwrap();
     for items in watches {
         assert_eq!(end_of(items).await, ErrorCode::Unauthenticated);
     }
     for node in nodes {
-        let refused = get(&node, &showing(&node, &anna), "a/1").await;
+        let refused = get(&node, &presenting_token(&node, &anna), "a/1").await;
         assert_eq!(refused, Some(ErrorCode::Unauthenticated));
         node.stop().await;
     }
@@ -141,13 +141,13 @@ async fn watches_end_at_every_node_when_their_user_loses_the_role_for_them() {
     let [root, anna] = populate(&nodes[0]).await;
     let mut watches = Vec::new();
     for node in &nodes {
-        let mut items = watch(node, &showing(node, &anna));
+        let mut items = watch(node, &presenting_token(node, &anna));
         let first = items.next().await.unwrap();
         assert!(matches!(first, Ok(WatchItem::Created { .. })), "{first:?}");
         watches.push(items);
     }
     let pair = v1::UserRole { user: "anna".to_owned(), role: "some".to_owned() };
-    change(&nodes[1], &showing(&nodes[1], &root), Change::RevokeRole(pair)).await.unwrap();
+    change(&nodes[1], &presenting_token(&nodes[1], &root), Change::RevokeRole(pair)).await.unwrap();
     for items in watches {
         assert_eq!(end_of(items).await, ErrorCode::PermissionDenied);
     }
@@ -169,7 +169,7 @@ async fn a_node_that_was_away_while_users_were_enabled_lets_nobody_in_when_it_re
     let read = ReadOptions { level: ReadLevel::Follower, ..ReadOptions::default() };
     let get = Get { key: "a/1".into(), read, ..Get::default() };
     assert!(gateway.get(&nobody, get.clone()).await.is_err());
-    let root = showing(&back, &root);
+    let root = presenting_token(&back, &root);
     assert_eq!(root.identity.name(), "root", "it also knows those who show a key");
     assert!(gateway.get(&root, get).await.is_ok());
     back.stop().await;
@@ -206,7 +206,7 @@ async fn a_node_that_is_cut_off_judges_by_what_it_knows_only_as_long_as_configur
 async fn who_may_no_longer_take_a_lock_stops_waiting_for_it() {
     let node = Running::single().await;
     let [root, anna] = populate(&node).await;
-    let (root, anna) = (showing(&node, &root), showing(&node, &anna));
+    let (root, anna) = (presenting_token(&node, &root), presenting_token(&node, &anna));
     let acquire = |owner: &'static str, wait| LockAcquire {
         lock: LockName { keyspace: String::new(), name: "a/lock".into(), owner: owner.into() },
         ttl_ms: 60_000,
@@ -234,7 +234,7 @@ async fn who_may_no_longer_take_a_lock_stops_waiting_for_it() {
 async fn who_waits_for_a_lock_at_any_node_stops_when_its_key_is_deleted() {
     let (_turn, nodes) = three().await;
     let [root, anna] = populate(&nodes[0]).await;
-    let root_at = |node| showing(node, &root);
+    let root_at = |node| presenting_token(node, &root);
     let acquire = |owner: String, wait| LockAcquire {
         lock: LockName { keyspace: String::new(), name: "a/lock".into(), owner: owner.into() },
         ttl_ms: 60_000,
@@ -245,7 +245,7 @@ async fn who_waits_for_a_lock_at_any_node_stops_when_its_key_is_deleted() {
     first.acquire(&root_at(&nodes[0]), acquire("root".to_owned(), false)).await.unwrap();
     let waits = nodes.iter().enumerate().map(|(number, node)| {
         let wait = acquire(format!("anna at {number}"), true);
-        let anna = showing(node, &anna);
+        let anna = presenting_token(node, &anna);
         async move { node.node.gateway().acquire(&anna, wait).await.err() }
     });
     let delete = async {
@@ -272,7 +272,7 @@ async fn who_waits_for_a_lock_at_any_node_stops_when_its_key_is_deleted() {
 async fn a_lease_is_renewed_and_ended_only_by_who_may_write_all_of_its_keys() {
     let node = Running::single().await;
     let [root, anna] = populate(&node).await;
-    let (root, anna) = (showing(&node, &root), showing(&node, &anna));
+    let (root, anna) = (presenting_token(&node, &root), presenting_token(&node, &anna));
     let gateway = node.node.gateway();
     let grant = |key: &'static str| LeaseGrant {
         keyspace: String::new(),
@@ -304,7 +304,7 @@ async fn a_lease_is_renewed_and_ended_only_by_who_may_write_all_of_its_keys() {
 async fn another_user_cannot_lock_the_owner_out_of_an_empty_lease() {
     let node = Running::single().await;
     let [root, anna] = populate(&node).await;
-    let (root, anna) = (showing(&node, &root), showing(&node, &anna));
+    let (root, anna) = (presenting_token(&node, &root), presenting_token(&node, &anna));
     let role = || "wider".to_owned();
     change(&node, &root, Change::AddRole(role())).await.unwrap();
     for prefix in ["a/", "b/"] {
@@ -354,7 +354,7 @@ async fn a_password_is_exchanged_for_a_token_that_outlives_the_node_but_not_the_
         );
     }
     let token = gateway.login(&nobody, "anna", Password::new("anna")).await.unwrap().token;
-    let anna = showing(&node, &token);
+    let anna = presenting_token(&node, &token);
     let told = gateway.whoami(&anna, "");
     assert_eq!((told.user.as_str(), told.proof.as_str()), ("anna", "token"));
     assert_eq!(get(&node, &anna, "a/1").await, None);
@@ -362,18 +362,18 @@ async fn a_password_is_exchanged_for_a_token_that_outlives_the_node_but_not_the_
     let password = Password::new("anna");
     let etcd = gateway.authenticate(&nobody, ETCD_KEYSPACE, "anna".to_owned(), password).await;
     assert_eq!(
-        put_at(&node, &showing(&node, &etcd.unwrap().value), ETCD_KEYSPACE, "a/1").await,
+        put_at(&node, &presenting_token(&node, &etcd.unwrap().value), ETCD_KEYSPACE, "a/1").await,
         None
     );
     let node = node.restarted().await;
     eventually("nobody has to log in again", || async {
-        node.node.gateway().whoami(&showing(&node, &token), "").user == "anna"
+        node.node.gateway().whoami(&presenting_token(&node, &token), "").user == "anna"
     })
     .await;
-    assert_eq!(get(&node, &showing(&node, &token), "a/1").await, None);
+    assert_eq!(get(&node, &presenting_token(&node, &token), "a/1").await, None);
     let set = v1::SetPassword { name: "anna".to_owned(), password: "new".to_owned() };
-    change(&node, &showing(&node, &root), Change::SetPassword(set)).await.unwrap();
-    let refused = get(&node, &showing(&node, &token), "a/1").await;
+    change(&node, &presenting_token(&node, &root), Change::SetPassword(set)).await.unwrap();
+    let refused = get(&node, &presenting_token(&node, &token), "a/1").await;
     assert_eq!(refused, Some(ErrorCode::Unauthenticated));
     node.stop().await;
 }
@@ -382,7 +382,7 @@ async fn a_password_is_exchanged_for_a_token_that_outlives_the_node_but_not_the_
 async fn maps_and_keyspaces_are_shown_to_who_may_use_them() {
     let node = Running::single().await;
     let [root, anna] = populate(&node).await;
-    let (root, anna) = (showing(&node, &root), showing(&node, &anna));
+    let (root, anna) = (presenting_token(&node, &root), presenting_token(&node, &anna));
     let gateway = node.node.gateway();
     let revoke = Permission { keyspace: "*".to_owned(), prefix: "a/".into(), ..<_>::default() };
     let revoke = v1::RolePermission { role: "some".to_owned(), permission: Some(revoke) };

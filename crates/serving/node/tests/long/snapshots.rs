@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use holdfast_env::buggify::{self, Hold, Simulator, Variant};
 use holdfast_env::marks::{self, Mark};
-use holdfast_gateway::api::{ApiError, Call, Gateway, ReadLevel, ReadOptions, Scan, Write};
+use holdfast_gateway::api::{ApiError, CallContext, Gateway, ReadLevel, ReadOptions, Scan, Write};
 use holdfast_kv::command::Increment;
 use holdfast_runtime::spawn;
 use holdfast_wire::v1::txn_operation::Operation;
@@ -16,12 +16,12 @@ use tonic::Code;
 
 use super::cuts::await_cuts;
 use super::harness::{Running, put, refused};
-use super::roles::{populate, showing};
+use super::roles::{populate, presenting_token};
 
 /// Increments a key before each request of a second round on this thread.
 struct Writer {
     gateway: Gateway,
-    call: Call,
+    call: CallContext,
     writes: Cell<u32>,
 }
 
@@ -58,7 +58,7 @@ async fn snapshot_scan_gets_a_cut_without_the_permission_for_backups() {
     let node = Running::single().await;
     await_cuts(std::slice::from_ref(&node)).await;
     let [_, anna] = populate(&node).await;
-    let (gateway, anna) = (node.node.gateway(), showing(&node, &anna));
+    let (gateway, anna) = (node.node.gateway(), presenting_token(&node, &anna));
     assert_eq!(gateway.cut(&anna, <_>::default()).await, Err(ApiError::PermissionDenied));
     let scan = async |prefix: &'static str, level| {
         let read = ReadOptions { level, ..ReadOptions::default() };

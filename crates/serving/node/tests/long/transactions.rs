@@ -3,14 +3,14 @@
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use futures_util::future::{join, join_all};
-use holdfast_gateway::api::{ApiError, Call, SessionTag};
+use holdfast_gateway::api::{ApiError, CallContext, SessionTag};
 use holdfast_kv::TxnResult;
 use holdfast_testnode::eventually;
 use holdfast_wire::v1::{self, ErrorCode};
 
 use super::cluster::three;
 use super::harness::Running;
-use super::roles::{populate, showing};
+use super::roles::{populate, presenting_token};
 use super::transacting::{Keyspace, add, call, delete_range, get, put, quarters, read_range, txn};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -21,7 +21,7 @@ async fn every_node_runs_a_transaction_with_the_permissions_of_its_caller() {
     let keys = quarters("a/");
     let puts = |value: &'static str| keys.iter().map(move |key| put(key, value));
     for node in &nodes {
-        let (space, anna) = (Keyspace { node, ..space }, showing(node, &anna));
+        let (space, anna) = (Keyspace { node, ..space }, presenting_token(node, &anna));
         let allowed = txn(puts("allowed").chain([read_range("a/", "a0", 0)]));
         let ran = space.send(&anna, &allowed, None).await.unwrap();
         assert!(matches!(&ran.results[4], TxnResult::Range { entries, .. } if entries.len() == 4));
@@ -43,7 +43,7 @@ async fn direct_transaction_runs_only_at_the_leader_of_its_home() {
         eventually("one node serves it, and the others redirect", || async {
             let mut codes = Vec::new();
             for node in &nodes {
-                let direct = Call { direct: true, ..call() };
+                let direct = CallContext { direct: true, ..call() };
                 let sent = Keyspace { node, name: "default" }.send(&direct, &request, None).await;
                 codes.extend(sent.err().map(|error| error.info().code()));
             }

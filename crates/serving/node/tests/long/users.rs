@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use holdfast_gateway::api::{
-    ApiError, Call, EtcdRead, Get, Password, RequiredRole, Watch, WatchItem, Write,
+    ApiError, CallContext, EtcdRead, Get, Password, RequiredRole, Watch, WatchItem, Write,
 };
 use holdfast_gateway::auth::Identity;
 use holdfast_kv::command::{
@@ -24,13 +24,13 @@ use super::harness::Running;
 
 pub const KEYSPACE: &str = "team";
 
-fn call(identity: Identity) -> Call {
+fn call(identity: Identity) -> CallContext {
     let deadline = Deadline::after(Duration::from_secs(30));
-    Call { identity, deadline, direct: false }
+    CallContext { identity, deadline, direct: false }
 }
 
-fn showing(token: &str) -> Call {
-    call(Identity::ANONYMOUS.showing(token.as_bytes()))
+fn presenting_token(token: &str) -> CallContext {
+    call(Identity::ANONYMOUS.presenting_token(token.as_bytes()))
 }
 
 /// Asks for the keyspace of these tests.
@@ -42,12 +42,20 @@ fn team() -> v1::CreateKeyspaceRequest {
     }
 }
 
-async fn write(node: &Running, call: &Call, operation: Operation) -> Result<Outcome, ApiError> {
+async fn write(
+    node: &Running,
+    call: &CallContext,
+    operation: Operation,
+) -> Result<Outcome, ApiError> {
     let write = Write { keyspace: KEYSPACE.to_owned(), operation, session: None };
     Ok(node.node.gateway().write(call, write).await?.value)
 }
 
-async fn change(node: &Running, call: &Call, change: EtcdAuthChange) -> Result<Outcome, ApiError> {
+async fn change(
+    node: &Running,
+    call: &CallContext,
+    change: EtcdAuthChange,
+) -> Result<Outcome, ApiError> {
     write(node, call, EtcdAuth::from(change).into()).await
 }
 
@@ -55,7 +63,7 @@ fn put(key: &'static str) -> Operation {
     Put { key: key.into(), value: "x".into(), ..Put::default() }.into()
 }
 
-async fn get(node: &Running, call: &Call, key: &'static str) -> Result<(), ApiError> {
+async fn get(node: &Running, call: &CallContext, key: &'static str) -> Result<(), ApiError> {
     let get = Get { keyspace: KEYSPACE.to_owned(), key: key.into(), ..Get::default() };
     node.node.gateway().get(call, get).await.map(drop)
 }
@@ -79,7 +87,7 @@ pub async fn populate(node: &Running) {
         let grant = AuthUserRole { user: user.to_owned(), role: role.to_owned() };
         change(node, &nobody, EtcdAuthChange::UserGrantRole(grant)).await.unwrap();
     }
-    let enable = AuthEnable { token_key: gateway.draw_token_key() };
+    let enable = AuthEnable { token_key: gateway.generate_token_key() };
     change(node, &nobody, EtcdAuthChange::Enable(enable)).await.unwrap();
 }
 
@@ -109,10 +117,10 @@ async fn users_are_asked_for_whichever_node_is_asked_and_their_tokens_hold_every
         .await;
     }
     populate(&nodes[0]).await;
-    let root = showing(&login(&nodes[1], "root").await.unwrap());
-    let anna = showing(&login(&nodes[2], "anna").await.unwrap());
+    let root = presenting_token(&login(&nodes[1], "root").await.unwrap());
+    let anna = presenting_token(&login(&nodes[2], "anna").await.unwrap());
     let nobody = call(Identity::ANONYMOUS);
-    let foreign = showing("nonsense");
+    let foreign = presenting_token("nonsense");
     // As if her certificate named her.
     let certified = call(Identity::named("anna"));
     // One of the nodes hosts the only replica; the other two ask it on behalf of their callers.
@@ -161,7 +169,7 @@ async fn commands_go_on_while_users_change() {
     let node = Running::single().await;
     ClusterClient::new(node.channel().await).create_keyspace(team()).await.unwrap();
     populate(&node).await;
-    let root = showing(&login(&node, "root").await.unwrap());
+    let root = presenting_token(&login(&node, "root").await.unwrap());
     // Every change of users outdates earlier permission checks, which are then repeated.
     let changes = async {
         for number in 0..20 {
@@ -194,8 +202,8 @@ async fn a_keyspace_that_asks_for_users_is_altered_moved_and_dropped_by_its_admi
     let alter = v1::AlterKeyspaceRequest { name: name(), history, ..Default::default() };
     assert!(gateway.change(&nobody, alter.clone()).await.is_ok(), "nobody is asked yet");
     populate(&node).await;
-    let root = showing(&login(&node, "root").await.unwrap());
-    let anna = showing(&login(&node, "anna").await.unwrap());
+    let root = presenting_token(&login(&node, "root").await.unwrap());
+    let anna = presenting_token(&login(&node, "anna").await.unwrap());
     let range_id = node.node.map().load().ranges_of(KEYSPACE).unwrap()[0].id.0;
     let transfer = v1::TransferLeaderRequest { range_id, to_node_id: 0 };
     let hash = v1::StateHashRequest { range_id };
@@ -235,8 +243,8 @@ async fn hot_keys_of_a_keyspace_that_asks_for_users_are_shown_to_its_administrat
     let nobody = call(Identity::ANONYMOUS);
     gateway.change(&nobody, team()).await.unwrap();
     populate(&node).await;
-    let root = showing(&login(&node, "root").await.unwrap());
-    let anna = showing(&login(&node, "anna").await.unwrap());
+    let root = presenting_token(&login(&node, "root").await.unwrap());
+    let anna = presenting_token(&login(&node, "anna").await.unwrap());
     eventually("the key is hot", || async {
         for _ in 0..500 {
             get(&node, &root, "a").await.unwrap();
@@ -270,13 +278,13 @@ async fn users_of_a_keyspace_are_let_in_although_the_cluster_does_not_know_them(
     .await;
     let enable = v1::ChangeUsersRequest { change: Some(Change::Enabled(true)) };
     gateway.change_users(&nobody, enable).await.unwrap();
-    let anna = showing(&login(&node, "anna").await.unwrap());
+    let anna = presenting_token(&login(&node, "anna").await.unwrap());
     assert_eq!(get(&node, &anna, "a").await, Ok(()));
     assert!(is_denied(write(&node, &anna, put("a")).await));
     // To any other caller, it is like a keyspace that does not exist.
     let certified = call(Identity::named("ben"));
-    let with_token = call(Identity::named("ben").showing(b"nonsense"));
-    for stranger in [&nobody, &showing("nonsense"), &certified, &with_token] {
+    let with_token = call(Identity::named("ben").presenting_token(b"nonsense"));
+    for stranger in [&nobody, &presenting_token("nonsense"), &certified, &with_token] {
         let refusal = async |keyspace: &str, ttl_ms| {
             let operation = Put { key: "a".into(), ttl_ms, ..Put::default() }.into();
             let write = Write { keyspace: keyspace.to_owned(), operation, session: None };
@@ -300,7 +308,7 @@ async fn a_node_that_has_not_heard_of_users_yet_lets_nobody_drop_their_keyspace(
     write(&nodes[2], &nobody, put("k")).await.unwrap();
     let away = nodes.pop().unwrap().stopped().await;
     populate(&nodes[0]).await;
-    let root = showing(&login(&nodes[0], "root").await.unwrap());
+    let root = presenting_token(&login(&nodes[0], "root").await.unwrap());
     for number in 0..60_u8 {
         let value = (0..1 << 20_u32).map(|at: u32| (at.wrapping_mul(at) >> 7) as u8 ^ number);
         let put = Put { key: vec![number].into(), value: value.collect(), ..Put::default() };

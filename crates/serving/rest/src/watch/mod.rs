@@ -18,8 +18,8 @@ use axum::http::HeaderMap;
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt};
-use holdfast_gateway::answer_by;
-use holdfast_gateway::api::{ApiError, Call, Gateway, Header, Items, Watch, WatchItem};
+use holdfast_gateway::api::{ApiError, ApiStream, CallContext, Gateway, Header, Watch, WatchItem};
+use holdfast_gateway::response_deadline;
 use holdfast_kv::{Event, EventKind, Previous};
 use holdfast_model::Revision;
 use tokio::sync::watch::Receiver;
@@ -134,7 +134,7 @@ fn name_of(event: &Event, clock_ms: u64) -> &'static str {
 
 /// An open watch.
 struct Source {
-    items: Items<WatchItem>,
+    items: ApiStream<WatchItem>,
     /// An item that was received but not returned yet.
     peeked: Option<Result<WatchItem, ApiError>>,
     /// Everything up to here was delivered.
@@ -146,14 +146,14 @@ impl Source {
     /// progress report from every range of this node.
     async fn open(
         gateway: &Gateway,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         query: &WatchQuery,
         start: &Start,
         progress: Option<Receiver<u64>>,
     ) -> Result<Self, ApiError> {
         let time = gateway.limits().deadline(None);
-        let call = Call { deadline: answer_by(time), ..call.clone() };
+        let call = CallContext { deadline: response_deadline(time), ..call.clone() };
         let (from, resume_token) = match start {
             Start::Now => (Revision(0), Bytes::new()),
             Start::From(revision) => (*revision, Bytes::new()),

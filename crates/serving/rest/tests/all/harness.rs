@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use holdfast_env::Clock;
 use holdfast_env::real::RealClock;
-use holdfast_gateway::api::{Call, Gateway, Kv, Write};
+use holdfast_gateway::api::{CallContext, Gateway, Kv, Write};
 use holdfast_gateway::auth::Identity;
 use holdfast_kv::command::Compact;
 use holdfast_node::Node;
@@ -214,9 +214,9 @@ impl Running {
         answer.expect(200).json()["revision"].as_u64().unwrap()
     }
 
-    pub fn call(&self) -> Call {
+    pub fn call(&self) -> CallContext {
         let deadline = Deadline::after(PATIENCE);
-        Call { identity: Identity::ANONYMOUS, deadline, direct: false }
+        CallContext { identity: Identity::ANONYMOUS, deadline, direct: false }
     }
 
     /// Creates a keyspace of one range that keeps its history until it is compacted.

@@ -3,7 +3,7 @@
 use std::future::ready;
 
 use futures_util::{StreamExt, stream};
-use holdfast_gateway::api::{Call, Kv, Session, SessionOf, SessionTag, Write};
+use holdfast_gateway::api::{CallContext, Kv, Session, SessionInRange, SessionTag, Write};
 use holdfast_gateway::auth::Identity;
 use holdfast_kv::command::Increment;
 use holdfast_model::ClientId;
@@ -171,9 +171,9 @@ async fn a_write_from_before_the_upgrade_is_not_repeated_after_it() {
     let digest = Sha256::digest(b"idempotency-key7");
     let client = ClientId(u128::from_be_bytes(*digest.first_chunk().unwrap()));
     let (gateway, key) = (running.gateway(), bytes::Bytes::from_static(b"n"));
-    let call = Call { identity: Identity::named("anna"), ..running.call() };
+    let call = CallContext { identity: Identity::named("anna"), ..running.call() };
     let range = gateway.range_of_key(&call, "", &key).await.unwrap();
-    let session = SessionOf { keyspace: String::new(), range, client, watermark: 0 };
+    let session = SessionInRange { keyspace: String::new(), range, client, watermark: 0 };
     Session::open(gateway, &call, session).await.unwrap();
     let operation = Increment { key, delta: 1, ttl_ms: 0 }.into();
     let session = Some(SessionTag { client, seq: 1, watermark: 0 });
@@ -195,9 +195,9 @@ async fn a_write_that_two_nodes_began_on_either_side_of_the_upgrade_is_not_repea
     // A node that does not know of the upgrade yet has missed that session, and opens the other.
     let digest = Sha256::digest(b"idempotency-key7");
     let client = ClientId(u128::from_be_bytes(*digest.first_chunk().unwrap()));
-    let call = Call { identity: Identity::named("anna"), ..running.call() };
+    let call = CallContext { identity: Identity::named("anna"), ..running.call() };
     let range = running.gateway().range_of_key(&call, "", b"n").await.unwrap();
-    let session = SessionOf { keyspace: String::new(), range, client, watermark: 0 };
+    let session = SessionInRange { keyspace: String::new(), range, client, watermark: 0 };
     Session::open(running.gateway(), &call, session).await.unwrap();
     assert_eq!(add().await.expect(409).json()["may_have_happened"], true);
     assert_eq!(running.ask("GET /v1/keys/n", "").await.body, "1");

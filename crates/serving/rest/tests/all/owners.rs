@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_gateway::api::{
-    ApiError, Call, Lock, LockAcquire, LockKeepAlive, LockName, LockRelease, ReadOptions,
+    ApiError, CallContext, Lock, LockAcquire, LockKeepAlive, LockName, LockRelease, ReadOptions,
 };
 use holdfast_gateway::auth::Identity;
 use holdfast_kv::LockState;
@@ -17,8 +17,8 @@ const OWNER: Bytes = Bytes::from_static(b"sixteen bytes id");
 /// Pairs of users that share an owner. An anonymous caller stores it as earlier releases do.
 const SHARING: [(&str, &str); 3] = [("anna", "ben"), ("", "ben"), ("anna", "")];
 
-fn call_of(running: &Running, user: &str) -> Call {
-    Call { identity: Identity::named(user), ..running.call() }
+fn call_of(running: &Running, user: &str) -> CallContext {
+    CallContext { identity: Identity::named(user), ..running.call() }
 }
 
 fn lock(owner: Bytes) -> LockName {

@@ -27,8 +27,8 @@ use tokio::sync::Notify;
 
 use crate::errors::ApiError;
 
-pub use record::{Common, Records, Who};
-pub use steps::{Class, Ended, Steps};
+pub use record::{AuditedCaller, CommonFields, Records};
+pub use steps::{Class, RequestOutcome, Steps};
 
 /// Maximum number of bytes of records that wait or are being written.
 const BUFFER_BYTES_MAX: usize = 16 << 20;
@@ -122,7 +122,7 @@ pub struct Counts {
 }
 
 /// A request that may have to be recorded.
-pub struct AuditedCall {
+pub struct AuditedRequest {
     /// Its keyspace; `None` if it is about the cluster as a whole.
     pub keyspace: Option<String>,
     /// The level of that keyspace.
@@ -130,12 +130,12 @@ pub struct AuditedCall {
     pub steps: Steps,
 }
 
-impl AuditedCall {
+impl AuditedRequest {
     /// Whether it is recorded whatever its outcome.
     pub fn is_recorded(&self) -> bool {
         let mut is_recorded = false;
         // With an unknown outcome, every possible step is visited.
-        self.steps.each(&Ended::Left, &mut |step, _| {
+        self.steps.each(&RequestOutcome::Unknown, &mut |step, _| {
             is_recorded |= self.level.records(step.class);
         });
         is_recorded
@@ -210,11 +210,11 @@ impl Audit {
         &self,
         keyspace: Option<&str>,
         describe: impl FnOnce() -> Steps,
-    ) -> Option<AuditedCall> {
+    ) -> Option<AuditedRequest> {
         let keyspace = keyspace.map(|name| if name.is_empty() { DEFAULT_KEYSPACE } else { name });
         let level = self.settings.level_of(keyspace);
         let audited =
-            || AuditedCall { keyspace: keyspace.map(str::to_owned), level, steps: describe() };
+            || AuditedRequest { keyspace: keyspace.map(str::to_owned), level, steps: describe() };
         (level > Level::Off).then(audited)
     }
 
@@ -223,7 +223,7 @@ impl Audit {
     ///
     /// # Errors
     /// [`ApiError::Overloaded`]: the buffer is full.
-    pub fn promise(&self, audited: &AuditedCall) -> Result<usize, ApiError> {
+    pub fn reserve(&self, audited: &AuditedRequest) -> Result<usize, ApiError> {
         if self.settings.when_full == WhenFull::Drop {
             return Ok(0);
         }
@@ -239,7 +239,7 @@ impl Audit {
     }
 
     /// Starts the records of a request.
-    pub fn records(&self, common: &Common<'_>) -> Records {
+    pub fn records(&self, common: &CommonFields<'_>) -> Records {
         Records::new(common, self.settings.keys)
     }
 
@@ -277,22 +277,24 @@ mod tests {
     }
 
     /// A put of one key of a thousand bytes.
-    fn put(log: &Audit) -> AuditedCall {
+    fn put(log: &Audit) -> AuditedRequest {
         let steps = || Steps::Keys(Class::Write, "put", vec![vec![b'k'; 1_000].into()]);
         log.audited(Some(""), steps).unwrap()
     }
 
-    fn records(log: &Audit, audited: &AuditedCall) -> Records {
-        let common = Common {
+    fn records(log: &Audit, audited: &AuditedRequest) -> Records {
+        let common = CommonFields {
             wall: Duration::ZERO,
             request: RequestId::current_or_new(),
             node: NodeId(1),
             address: None,
-            who: &Who::default(),
+            who: &AuditedCaller::default(),
             keyspace: audited.keyspace.as_deref(),
         };
         let mut records = log.records(&common);
-        audited.steps.each(&Ended::Left, &mut |step, step_outcome| records.add(step, step_outcome));
+        audited.steps.each(&RequestOutcome::Unknown, &mut |step, step_outcome| {
+            records.add(step, step_outcome)
+        });
         records
     }
 
@@ -316,7 +318,7 @@ mod tests {
         let audited = put(&log);
         let mut pushed = 0;
         while log.counts().lost < 3 {
-            assert_eq!(log.promise(&audited), Ok(0), "callers never wait for the log");
+            assert_eq!(log.reserve(&audited), Ok(0), "callers never wait for the log");
             log.push(Some(records(&log, &audited)), 0);
             pushed += 1;
         }
@@ -341,7 +343,7 @@ mod tests {
         let audited = put(&log);
         let mut reserved = Vec::new();
         let refused = loop {
-            match log.promise(&audited) {
+            match log.reserve(&audited) {
                 Ok(bytes) => reserved.push(bytes),
                 Err(error) => break error,
             }
@@ -354,7 +356,7 @@ mod tests {
         let text = log.take(NodeId(1), Duration::ZERO).unwrap();
         assert!(text.len() <= BUFFER_BYTES_MAX, "{} bytes", text.len());
         log.written();
-        let bytes = log.promise(&audited).unwrap();
+        let bytes = log.reserve(&audited).unwrap();
         log.push(None, bytes);
         assert_eq!(log.buffer.lock().reserved, 0);
     }

@@ -16,7 +16,7 @@ use sha2::{Digest, Sha256};
 use time::UtcDateTime;
 
 use super::ShownKeys;
-use super::steps::{AuditedStep, Ended, StepOutcome, Steps};
+use super::steps::{AuditedStep, RequestOutcome, StepOutcome, Steps};
 use crate::auth::Keys;
 
 /// Maximum number of records of a request. Larger requests are rejected, apart from some nested
@@ -29,7 +29,7 @@ const RECORD_BYTES: usize = 1_024;
 
 /// A caller's name and how it was authenticated. Both are empty for an anonymous caller.
 #[derive(Default)]
-pub struct Who {
+pub struct AuditedCaller {
     pub name: String,
     /// The kind of credential, see [`AuthMethod::kind`](crate::auth::AuthMethod::kind).
     pub proven: &'static str,
@@ -38,7 +38,7 @@ pub struct Who {
 }
 
 /// The fields that all records of a request share.
-pub struct Common<'a> {
+pub struct CommonFields<'a> {
     /// Wall-clock time at the end of the request.
     pub wall: Duration,
     pub request: RequestId,
@@ -46,7 +46,7 @@ pub struct Common<'a> {
     pub node: NodeId,
     /// The address of the caller, if it is known.
     pub address: Option<IpAddr>,
-    pub who: &'a Who,
+    pub who: &'a AuditedCaller,
     /// The keyspace; `None` if the request is about the cluster as a whole.
     pub keyspace: Option<&'a str>,
 }
@@ -66,8 +66,8 @@ pub struct Records {
 }
 
 impl Records {
-    pub(super) fn new(common: &Common<'_>, shown: ShownKeys) -> Self {
-        let Common { wall, request, node, address, who, keyspace } = common;
+    pub(super) fn new(common: &CommonFields<'_>, shown: ShownKeys) -> Self {
+        let CommonFields { wall, request, node, address, who, keyspace } = common;
         let mut text = beginning(*wall, *node);
         add(&mut text, "request", request);
         if let Some(address) = address {
@@ -117,7 +117,7 @@ pub(super) fn bytes_of(steps: &Steps) -> usize {
     let key_bytes = |key: &[u8]| 2 * key.len().min(KEY_BYTES_MAX);
     let mut bytes = 0;
     // With an unknown outcome, every possible step is visited.
-    steps.each(&Ended::Left, &mut |step, _| {
+    steps.each(&RequestOutcome::Unknown, &mut |step, _| {
         let keys = match step.keys {
             Keys::None => 0,
             Keys::One(key) => key_bytes(key),
@@ -208,9 +208,9 @@ mod tests {
     use super::super::Class;
     use super::*;
 
-    fn of(steps: &Steps, ended: &Ended<'_>, shown: ShownKeys) -> String {
-        let who = Who { name: "an\"na".into(), proven: "token", tenant: None };
-        let common = Common {
+    fn of(steps: &Steps, ended: &RequestOutcome<'_>, shown: ShownKeys) -> String {
+        let who = AuditedCaller { name: "an\"na".into(), proven: "token", tenant: None };
+        let common = CommonFields {
             wall: Duration::from_millis(1_709_164_800_007),
             request: RequestId::current_or_new(),
             node: NodeId(3),
@@ -231,7 +231,8 @@ mod tests {
     #[test]
     fn a_record_is_an_object_in_a_line() {
         let steps = Steps::Keys(Class::Write, "put", vec!["a\\b".into(), vec![0xff, 1].into()]);
-        let text = of(&steps, &Ended::Done { revision: 7, has_changed: true }, ShownKeys::Full);
+        let text =
+            of(&steps, &RequestOutcome::Done { revision: 7, has_changed: true }, ShownKeys::Full);
         let common = r#"{"time":"2024-02-29T00:00:00.007Z","node":3,"request":0,"#.to_owned()
             + r#""address":"192.0.2.7","user":"an\"na","proven":"token","keyspace":"shop","#;
         let expected = format!(
@@ -245,7 +246,7 @@ mod tests {
     #[test]
     fn keys_are_hidden_on_demand_and_ends_are_told_even_if_they_are_open() {
         let steps = Steps::Interval(Class::Read, "scan", "secret".into(), Bytes::new());
-        let of = |shown| of(&steps, &Ended::Left, shown);
+        let of = |shown| of(&steps, &RequestOutcome::Unknown, shown);
         assert!(of(ShownKeys::Full).contains(r#","key":"secret","end":"","outcome""#));
         assert!(!of(ShownKeys::None).contains("key\""));
         // printf secret | sha256sum
@@ -258,21 +259,23 @@ mod tests {
     #[test]
     fn no_name_or_key_ends_a_line_or_commands_a_terminal() {
         let name = "a\n\u{7f}\u{85}\u{9b}2J\u{2028}b".to_owned();
-        let text = of(&Steps::Whole(Class::Admin, "x", name), &Ended::LoggedIn, ShownKeys::Full);
+        let text =
+            of(&Steps::Action(Class::Admin, "x", name), &RequestOutcome::LoggedIn, ShownKeys::Full);
         let target = r#""target":"a\u000a\u007f\u0085\u009b2J\u2028b""#;
         assert!(text.contains(target), "{text}");
         let steps = Steps::Keys(Class::Read, "get", vec!["a\u{2029}b".into()]);
-        let text = of(&steps, &Ended::Left, ShownKeys::Full);
+        let text = of(&steps, &RequestOutcome::Unknown, ShownKeys::Full);
         assert!(text.contains(r#""key":"a\u2029b""#), "{text}");
     }
 
     #[test]
     fn names_that_nobody_can_have_do_not_fill_the_log() {
         let name = "ä\n".repeat(1 << 20);
-        let text = of(&Steps::Whole(Class::Admin, "x", name), &Ended::LoggedIn, ShownKeys::Full);
+        let text =
+            of(&Steps::Action(Class::Admin, "x", name), &RequestOutcome::LoggedIn, ShownKeys::Full);
         assert!(text.len() < 4 * RECORD_BYTES && text.contains(r"ä\u000aä"), "{text}");
         let steps = Steps::Keys(Class::Write, "put", vec!["k".into(); 1_007]);
-        assert_eq!(of(&steps, &Ended::Left, ShownKeys::Full).lines().count(), 1_000);
+        assert_eq!(of(&steps, &RequestOutcome::Unknown, ShownKeys::Full).lines().count(), 1_000);
     }
 
     #[test]

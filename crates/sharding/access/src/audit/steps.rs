@@ -48,9 +48,9 @@ pub struct AuditedStep<'a> {
 /// The steps of a request. The fields begin with the class and the method name.
 pub enum Steps {
     /// One step whose target is not a key, with a description of the target.
-    Whole(Class, &'static str, String),
+    Action(Class, &'static str, String),
     /// The same for a target that is limited to the keys `[start, end)`.
-    Scoped(Class, &'static str, String, Bytes, Bytes),
+    ScopedAction(Class, &'static str, String, Bytes, Bytes),
     /// The same step on each of these keys.
     Keys(Class, &'static str, Vec<Bytes>),
     /// A step on the keys `[start, end)`; an empty end is the end of the keyspace.
@@ -60,7 +60,7 @@ pub enum Steps {
 }
 
 /// The result of a request, or of an item of a batch.
-pub enum Ended<'a> {
+pub enum RequestOutcome<'a> {
     /// It was executed.
     Done {
         /// The revision; 0 = none.
@@ -68,16 +68,16 @@ pub enum Ended<'a> {
         has_changed: bool,
     },
     /// An operation had this outcome, at this revision.
-    Ran(u64, &'a kv::Outcome),
+    Executed(u64, &'a kv::Outcome),
     /// A read with etcd's semantics had this outcome, at this revision.
     Read(u64, &'a kv::EtcdOutcome),
     /// The caller was authenticated as the user in the request.
     LoggedIn,
     Failed(&'a ApiError),
     /// The caller has disconnected before the result was known.
-    Left,
+    Unknown,
     /// Each item of a batch has its own result.
-    Items(Vec<Ended<'a>>),
+    Items(Vec<RequestOutcome<'a>>),
 }
 
 /// The outcome of a step, as its record shows it.
@@ -105,11 +105,11 @@ impl StepOutcome {
     }
 }
 
-impl Ended<'_> {
+impl RequestOutcome<'_> {
     /// The result of the item with this index.
     fn item(&self, index: usize) -> &Self {
         match self {
-            Self::Items(items) => items.get(index).unwrap_or(&Self::Left),
+            Self::Items(items) => items.get(index).unwrap_or(&Self::Unknown),
             whole => whole,
         }
     }
@@ -119,19 +119,19 @@ impl Ended<'_> {
             Self::Done { revision, has_changed } => {
                 StepOutcome::of(*revision, if *has_changed { OK } else { UNCHANGED })
             }
-            Self::Ran(revision, kv::Outcome::Applied(mutation)) => {
+            Self::Executed(revision, kv::Outcome::Applied(mutation)) => {
                 StepOutcome::of(*revision, OK).if_any(Some(mutation.count))
             }
-            Self::Ran(_, kv::Outcome::ConditionFailed { .. }) => {
+            Self::Executed(_, kv::Outcome::ConditionFailed { .. }) => {
                 StepOutcome::of(0, "condition_failed")
             }
-            Self::Ran(revision, _) | Self::Read(revision, _) => StepOutcome::of(*revision, OK),
+            Self::Executed(revision, _) | Self::Read(revision, _) => StepOutcome::of(*revision, OK),
             Self::LoggedIn => StepOutcome::of(0, OK),
             Self::Failed(error) => StepOutcome {
-                is_refused: error.is_about_caller(),
+                is_refused: error.is_auth_failure(),
                 ..StepOutcome::of(0, outcome_of(error))
             },
-            Self::Left | Self::Items(_) => StepOutcome::of(0, UNKNOWN),
+            Self::Unknown | Self::Items(_) => StepOutcome::of(0, UNKNOWN),
         }
     }
 }
@@ -154,14 +154,14 @@ type StepVisitor<'v> = &'v mut dyn FnMut(&AuditedStep<'_>, StepOutcome);
 impl Steps {
     /// The steps of an HTTP request to `path` that is rejected before its body is read.
     pub fn unread(path: &str) -> Self {
-        Self::Whole(Class::Check, "post", path.to_owned())
+        Self::Action(Class::Check, "post", path.to_owned())
     }
 
     /// Calls `visit` for each step, in order. A transaction that ran has only the steps of one
     /// branch.
-    pub fn each(&self, ended: &Ended<'_>, visit: StepVisitor<'_>) {
+    pub fn each(&self, ended: &RequestOutcome<'_>, visit: StepVisitor<'_>) {
         match self {
-            Self::Whole(class, method, target) => {
+            Self::Action(class, method, target) => {
                 let class = *class;
                 let method = *method;
                 visit(
@@ -169,7 +169,7 @@ impl Steps {
                     ended.step_outcome(),
                 );
             }
-            Self::Scoped(class, method, target, start, end) => {
+            Self::ScopedAction(class, method, target, start, end) => {
                 let step = on(*class, method, interval(start, end));
                 visit(&AuditedStep { target, ..step }, ended.step_outcome());
             }
@@ -196,7 +196,7 @@ fn on<'a>(class: Class, method: &'static str, keys: Keys<'a>) -> AuditedStep<'a>
     AuditedStep { class, method, target: "", keys }
 }
 
-fn each_of(operation: &kv::Operation, ended: &Ended<'_>, visit: StepVisitor<'_>) {
+fn each_of(operation: &kv::Operation, ended: &RequestOutcome<'_>, visit: StepVisitor<'_>) {
     use kv::Operation as O;
     let step_outcome = ended.step_outcome();
     let (method, keys) = match operation {
@@ -206,21 +206,21 @@ fn each_of(operation: &kv::Operation, ended: &Ended<'_>, visit: StepVisitor<'_>)
         O::DeleteRange(delete) => ("delete", interval(&delete.start, &delete.end)),
         O::Txn(txn) => {
             let ran = match ended {
-                Ended::Ran(_, kv::Outcome::Txn(ran)) => {
+                RequestOutcome::Executed(_, kv::Outcome::Txn(ran)) => {
                     Some((ran.succeeded, ran.results.as_slice()))
                 }
                 _ => None,
             };
             let revision_of = |step| match ended {
-                Ended::Ran(_, kv::Outcome::Txn(ran)) => ran.revision_of(step).0,
+                RequestOutcome::Executed(_, kv::Outcome::Txn(ran)) => ran.revision_of(step).0,
                 _ => 0,
             };
             return each_of_txn(txn, ran, &revision_of, step_outcome, visit);
         }
         O::Etcd(txn) => {
             let ran = match ended {
-                Ended::Ran(_, kv::Outcome::Etcd(ran)) => Some(ran),
-                Ended::Read(_, ran) => Some(*ran),
+                RequestOutcome::Executed(_, kv::Outcome::Etcd(ran)) => Some(ran),
+                RequestOutcome::Read(_, ran) => Some(*ran),
                 _ => None,
             };
             let ran = ran.map(|ran| (ran.succeeded, ran.results.as_slice()));
@@ -418,7 +418,7 @@ mod tests {
     use super::*;
 
     /// The methods of the steps with their targets, keys and outcomes.
-    fn told(steps: &Steps, ended: &Ended<'_>) -> Vec<String> {
+    fn told(steps: &Steps, ended: &RequestOutcome<'_>) -> Vec<String> {
         let mut told = Vec::new();
         steps.each(ended, &mut |step, step_outcome| {
             let key = match step.keys {
@@ -453,10 +453,13 @@ mod tests {
             ran(false, vec![TxnResult::Get(None)]),
         ];
         let steps = one(kv::Operation::Txn(txn));
-        assert_eq!(told(&steps, &Ended::Ran(7, &done)), ["put p: ok", "delete d: unchanged"]);
-        assert_eq!(told(&steps, &Ended::Ran(7, &not_done)), ["get g: ok"]);
+        assert_eq!(
+            told(&steps, &RequestOutcome::Executed(7, &done)),
+            ["put p: ok", "delete d: unchanged"]
+        );
+        assert_eq!(told(&steps, &RequestOutcome::Executed(7, &not_done)), ["get g: ok"]);
         let unknown = ["put p", "delete d", "get g"].map(|step| format!("{step}: {UNKNOWN}"));
-        assert_eq!(told(&steps, &Ended::Left), unknown);
+        assert_eq!(told(&steps, &RequestOutcome::Unknown), unknown);
     }
 
     #[test]
@@ -473,7 +476,7 @@ mod tests {
         let outcome = EtcdOutcome { results: vec![result], ..EtcdOutcome::default() };
         let steps = one(txn);
         let outcome = kv::Outcome::Etcd(outcome);
-        assert_eq!(told(&steps, &Ended::Ran(7, &outcome)), ["delete d: ok"]);
+        assert_eq!(told(&steps, &RequestOutcome::Executed(7, &outcome)), ["delete d: ok"]);
     }
 
     #[test]
@@ -481,9 +484,10 @@ mod tests {
         let put = |key: &'static str| Put { key: key.into(), ..Put::default() }.into();
         let steps = Steps::Operations(vec![put("a"), put("b"), put("c")]);
         let done = kv::Outcome::Applied(Mutation { count: 1, ..Mutation::default() });
-        let items = vec![Ended::Ran(1, &done), Ended::Failed(&ApiError::DiskFull)];
+        let items =
+            vec![RequestOutcome::Executed(1, &done), RequestOutcome::Failed(&ApiError::DiskFull)];
         let expected = ["put a: ok", "put b: ERROR_CODE_DISK_FULL", "put c: outcome_unknown"];
-        assert_eq!(told(&steps, &Ended::Items(items)), expected);
+        assert_eq!(told(&steps, &RequestOutcome::Items(items)), expected);
     }
 
     #[test]
@@ -493,6 +497,6 @@ mod tests {
         let steps = one(EtcdAuth::from(EtcdAuthChange::UserAdd(added)));
         let refused = ApiError::Auth(AuthRefusal::UserEmpty);
         let expected = ["add_user user anna: ERROR_CODE_UNAUTHENTICATED"];
-        assert_eq!(told(&steps, &Ended::Failed(&refused)), expected);
+        assert_eq!(told(&steps, &RequestOutcome::Failed(&refused)), expected);
     }
 }

@@ -11,7 +11,7 @@ use holdfast_wire::v1::change_users_request::Change;
 use holdfast_wire::v1::{self, ApiKey, Permission, Role};
 use prost::Message;
 
-use super::credentials::{NewKey, id_in};
+use super::credentials::{NewKey, api_key_id};
 use super::rules::{administers_cluster, everything};
 use super::{ROOT, tenants};
 use crate::auth::is_user_name;
@@ -34,7 +34,7 @@ pub type UserChange<'a> = &'a (dyn Fn(&mut AuthRecord) -> Result<(), ApiError> +
 
 /// The inputs of a change that the node which received it has generated: random keys, the time, and
 /// a password hash.
-pub struct Drawn {
+pub struct ChangeInputs {
     /// A new key for signing tokens.
     pub token_key: Bytes,
     /// The hash of the password in the change; empty if there is none.
@@ -55,7 +55,11 @@ pub struct Drawn {
 /// # Errors
 /// [`ApiError::FailedPrecondition`], [`ApiError::AlreadyExists`], [`ApiError::Invalid`],
 /// [`ApiError::TooLarge`]: the record may be half changed, and must not be written.
-pub fn apply(record: &mut AuthRecord, change: &Change, inputs: &Drawn) -> Result<(), ApiError> {
+pub fn apply(
+    record: &mut AuthRecord,
+    change: &Change,
+    inputs: &ChangeInputs,
+) -> Result<(), ApiError> {
     let next = record.revision + 1;
     if record.token_key.is_empty() {
         record.token_key = inputs.token_key.clone();
@@ -117,7 +121,7 @@ pub fn apply(record: &mut AuthRecord, change: &Change, inputs: &Drawn) -> Result
 }
 
 /// Rejects a record that exceeds the limits, or that no administrator could change again.
-pub(super) fn check_result(record: &AuthRecord, inputs: &Drawn) -> Result<(), ApiError> {
+pub(super) fn check_result(record: &AuthRecord, inputs: &ChangeInputs) -> Result<(), ApiError> {
     at_most("number of users", USERS_MAX, record.users.len())?;
     at_most("number of roles", ROLES_MAX, record.roles.len())?;
     let bytes = record.encoded_len() - tenants::check_all(record)?;
@@ -137,7 +141,7 @@ pub(super) fn refused(text: impl Into<String>) -> ApiError {
 }
 
 /// Enables or disables authentication. Tokens from an earlier period do not become valid again.
-fn enable(record: &mut AuthRecord, enabled: bool, inputs: &Drawn) {
+fn enable(record: &mut AuthRecord, enabled: bool, inputs: &ChangeInputs) {
     if enabled && !record.enabled {
         renew_token_key(record, true, inputs);
     }
@@ -146,7 +150,7 @@ fn enable(record: &mut AuthRecord, enabled: bool, inputs: &Drawn) {
 
 /// Replaces the key that signs tokens. Existing tokens are revoked if `end_tokens` is set, and
 /// otherwise stay valid until they expire.
-pub(super) fn renew_token_key(record: &mut AuthRecord, end_tokens: bool, inputs: &Drawn) {
+pub(super) fn renew_token_key(record: &mut AuthRecord, end_tokens: bool, inputs: &ChangeInputs) {
     let previous = std::mem::replace(&mut record.token_key, inputs.token_key.clone());
     record.token_key_since_ms = inputs.now_ms;
     record.former_token_key = if end_tokens { Bytes::new() } else { previous };
@@ -157,7 +161,11 @@ pub(super) fn renew_token_key(record: &mut AuthRecord, end_tokens: bool, inputs:
     }
 }
 
-fn add_user(record: &mut AuthRecord, add: &v1::AddUser, inputs: &Drawn) -> Result<(), ApiError> {
+fn add_user(
+    record: &mut AuthRecord,
+    add: &v1::AddUser,
+    inputs: &ChangeInputs,
+) -> Result<(), ApiError> {
     let name = name_of("user", &add.name)?;
     if record.users.iter().any(|user| user.name == name) {
         return Err(ApiError::AlreadyExists(format!("user {name:?}")));
@@ -219,7 +227,7 @@ fn revoke(record: &mut AuthRecord, name: &str, permission: &Permission) -> Resul
 }
 
 fn delete_key(record: &mut AuthRecord, given: &str) -> Result<(), ApiError> {
-    let id = id_in(given);
+    let id = api_key_id(given);
     let is_it = |key: &AuthKey| key.key.as_ref().is_some_and(|key| key.id == id);
     let holder = record.users.iter_mut().find(|user| user.keys.iter().any(is_it));
     let holder = holder.ok_or_else(|| refused(format!("API key {id:?} does not exist")))?;
@@ -332,8 +340,8 @@ mod tests {
 
     use super::*;
 
-    fn inputs(password: &'static str) -> Drawn {
-        Drawn {
+    fn inputs(password: &'static str) -> ChangeInputs {
+        ChangeInputs {
             token_key: vec![1; 32].into(),
             password_hash: password.into(),
             key: NewKey::draw(&SimEntropy::new(1)),
@@ -355,7 +363,11 @@ mod tests {
     }
 
     /// Makes a change as range 0 does: a refused one leaves the record as it was.
-    fn make(record: &mut AuthRecord, change: &Change, inputs: &Drawn) -> Result<(), ApiError> {
+    fn make(
+        record: &mut AuthRecord,
+        change: &Change,
+        inputs: &ChangeInputs,
+    ) -> Result<(), ApiError> {
         let mut next = record.clone();
         apply(&mut next, change, inputs)?;
         *record = next;
@@ -370,7 +382,7 @@ mod tests {
         assert!(make(&mut record, &enable, &nothing).is_err());
         make(&mut record, &add("root", ""), &nothing).unwrap();
         assert!(make(&mut record, &enable, &nothing).is_err(), "root has neither password nor key");
-        let certificate_user = Drawn { is_always_administrator: true, ..inputs("") };
+        let certificate_user = ChangeInputs { is_always_administrator: true, ..inputs("") };
         assert!(make(&mut record.clone(), &enable, &certificate_user).is_ok());
         let set = v1::SetPassword { name: "root".into(), ..v1::SetPassword::default() };
         make(&mut record, &Change::SetPassword(set.clone()), &secret).unwrap();
@@ -439,7 +451,7 @@ mod tests {
         let (mut record, first) = (AuthRecord::default(), inputs(""));
         make(&mut record, &add("anna", ""), &first).unwrap();
         let renew = |end_tokens| Change::RenewTokenKey(v1::RenewTokenKey { end_tokens });
-        let second = Drawn { token_key: vec![2; 32].into(), now_ms: 9, ..inputs("") };
+        let second = ChangeInputs { token_key: vec![2; 32].into(), now_ms: 9, ..inputs("") };
         make(&mut record, &renew(false), &second).unwrap();
         assert_eq!(
             (&record.token_key, &record.former_token_key),
@@ -468,7 +480,7 @@ mod tests {
         };
         let users = (1_000..5_000).map(user).collect();
         let mut record = AuthRecord { users, ..AuthRecord::default() };
-        let large = Drawn { password_hash: vec![b'h'; 200_000].into(), ..inputs("") };
+        let large = ChangeInputs { password_hash: vec![b'h'; 200_000].into(), ..inputs("") };
         let refused = make(&mut record, &add("anna", ""), &large).unwrap_err().to_string();
         assert!(refused.starts_with("total size of users and roles in bytes: "), "{refused}");
         let limit = format!(" exceeds the limit of {RECORD_BYTES_MAX}");

@@ -20,7 +20,7 @@ use holdfast_model::millis;
 use sha2::{Digest, Sha256};
 
 use super::Rules;
-use crate::auth::{NODE_USER, Proof};
+use crate::auth::{AuthMethod, NODE_USER};
 use crate::users::token::Claims;
 
 /// Lifetime of a token that a user gets for its password. A change of the password revokes it.
@@ -58,7 +58,7 @@ impl NewKey {
 
 /// Returns the ID of an API key, given either the ID or the whole key. The secret must never be
 /// logged.
-pub fn id_in(given: &str) -> &str {
+pub fn api_key_id(given: &str) -> &str {
     let key = given.strip_prefix(KEY_PREFIX).unwrap_or(given);
     key.split_once('_').map_or(key, |(id, _)| id)
 }
@@ -86,7 +86,7 @@ impl Rules {
         &self,
         credential: &[u8],
         wall: Duration,
-    ) -> Option<(Arc<str>, Proof)> {
+    ) -> Option<(Arc<str>, AuthMethod)> {
         if let Some(signed) = credential.strip_prefix(TOKEN_PREFIX.as_bytes()) {
             return self.user_of_token(signed, wall);
         }
@@ -96,10 +96,10 @@ impl Rules {
         let secret_hash = hash_of(secret.as_bytes());
         let known = self.key(id)?;
         let is_right = are_equal(&secret_hash, &known.secret_hash);
-        is_right.then(|| (known.user.clone(), Proof::Key(id.into())))
+        is_right.then(|| (known.user.clone(), AuthMethod::Key(id.into())))
     }
 
-    fn user_of_token(&self, signed: &[u8], wall: Duration) -> Option<(Arc<str>, Proof)> {
+    fn user_of_token(&self, signed: &[u8], wall: Duration) -> Option<(Arc<str>, AuthMethod)> {
         let claims = self.verify(signed, wall)?;
         // A token from a clock that was far ahead must not be valid until that time.
         let age = wall.abs_diff(Duration::from_millis(claims.issued_ms));
@@ -108,7 +108,7 @@ impl Rules {
             true => age < NODE_TTL,
             false => age < LOGIN_TTL && self.are_tokens_valid(&claims.user, claims.revision),
         };
-        is_valid.then(|| (claims.user.into(), Proof::Token(claims.revision)))
+        is_valid.then(|| (claims.user.into(), AuthMethod::Token(claims.revision)))
     }
 
     /// Verifies a token's signature. The previous signing key is accepted while its tokens can be
@@ -153,7 +153,7 @@ mod tests {
         Rules::of(&AuthRecord { revision: 3, token_key, users: vec![anna], ..<_>::default() })
     }
 
-    fn name(authenticated_user: Option<(Arc<str>, Proof)>) -> Option<String> {
+    fn name(authenticated_user: Option<(Arc<str>, AuthMethod)>) -> Option<String> {
         authenticated_user.map(|(user, _)| user.to_string())
     }
 
@@ -165,7 +165,7 @@ mod tests {
         let authenticated_user = |text: &str| name(rules.authenticated_user(text.as_bytes(), NOW));
         assert_eq!(authenticated_user(&one.text).as_deref(), Some("anna"));
         assert_eq!(authenticated_user(&other.text), None);
-        assert_eq!([id_in(&one.text), id_in(&one.id)], [one.id.as_str(); 2]);
+        assert_eq!([api_key_id(&one.text), api_key_id(&one.id)], [one.id.as_str(); 2]);
         let mixed = format!("hfk_{}_{}", one.id, other.text.splitn(3, '_').nth(2).unwrap());
         let cut = &one.text[..one.text.len() - 1];
         let longer = format!("{}a", one.text);

@@ -228,7 +228,7 @@ mod tests {
     use holdfast_wire::v1::{ApiKey, ImportMode, ImportUsersResponse, Permission};
 
     use super::*;
-    use crate::roles::{Drawn, NewKey};
+    use crate::roles::{ChangeInputs, NewKey};
 
     fn source() -> AuthRecord {
         let permission = Permission { keyspace: "shop".into(), read: true, ..<_>::default() };
@@ -261,7 +261,7 @@ mod tests {
         content: &[u8],
         record: &mut AuthRecord,
     ) -> Result<ImportUsersResponse, ApiError> {
-        let inputs = Drawn {
+        let inputs = ChangeInputs {
             token_key: "drawn".into(),
             password_hash: Bytes::new(),
             key: NewKey::default(),

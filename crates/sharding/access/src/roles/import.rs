@@ -28,7 +28,7 @@ use holdfast_wire::system::v1::{AuthKey, AuthRecord, AuthUser};
 use holdfast_wire::v1::{ImportMode, ImportUsersResponse, Role, Tenant};
 
 use super::ROOT;
-use super::change::{Drawn, check_result, insert, renew_token_key};
+use super::change::{ChangeInputs, check_result, insert, renew_token_key};
 use super::export::{ExportedUsers, portable};
 use super::tenants::{self, settings_of};
 use crate::errors::ApiError;
@@ -44,7 +44,7 @@ impl ExportedUsers {
         &self,
         record: &mut AuthRecord,
         mode: ImportMode,
-        inputs: &Drawn,
+        inputs: &ChangeInputs,
     ) -> Result<ImportUsersResponse, ApiError> {
         let before = record.clone();
         let is_empty = record.users.is_empty() && record.tenants.is_empty();

@@ -35,9 +35,9 @@ use tokio::sync::watch;
 
 use crate::auth::Identity;
 
-pub use change::{Drawn, UserChange, apply, listed};
+pub use change::{ChangeInputs, UserChange, apply, listed};
 pub(crate) use credentials::is_cluster_credential;
-pub use credentials::{LOGIN_TTL, NewKey, id_in};
+pub use credentials::{LOGIN_TTL, NewKey, api_key_id};
 pub use export::{ExportedUsers, export, exported};
 pub use methods::{METHODS, Requirement, is_for_tenants, is_listed};
 pub use rules::{ROOT, Rules, check_administrator};
@@ -145,14 +145,18 @@ impl Roles {
     }
 
     /// Makes all open streams check their permissions again.
-    pub fn judge_again(&self) {
+    pub fn recheck_streams(&self) {
         self.changes.send_modify(|_| {});
     }
 
     /// Returns why this node must not rely on its rules; `None` if it may. Its `map` can come from
     /// another node, and so from a later time at which authentication was enabled. `now` returns
     /// the monotonic time.
-    pub fn doubt(&self, map: &ClusterMap, now: impl FnOnce() -> Duration) -> Option<&'static str> {
+    pub fn unreliable_reason(
+        &self,
+        map: &ClusterMap,
+        now: impl FnOnce() -> Duration,
+    ) -> Option<&'static str> {
         if self.staleness_max.is_some() && map.cluster.0 != 0 && self.is_stale(now()) {
             return Some(
                 "this node has not confirmed the users and roles within \
@@ -166,7 +170,7 @@ impl Roles {
 
     /// Whether every caller may do everything, given a map of this revision: there is no
     /// [`Roles::unreliable_reason`], and authentication is disabled. Cost: two atomic loads.
-    pub fn are_open(&self, map: Revision) -> bool {
+    pub fn allow_everything(&self, map: Revision) -> bool {
         let is_known = map.0 < self.unseen_from.load(Ordering::Acquire);
         is_known && self.staleness_max.is_none() && !self.are_enabled()
     }
@@ -203,7 +207,7 @@ impl Roles {
         let authenticated_user =
             self.rules().as_deref().and_then(|rules| rules.authenticated_user(token, wall));
         match authenticated_user {
-            Some((user, proof)) => caller.proven(user, proof),
+            Some((user, auth_method)) => caller.proven(user, auth_method),
             None => caller.without_user(),
         }
     }
@@ -220,7 +224,7 @@ mod tests {
         let roles = Roles::default();
         roles.publish(Some(&AuthRecord { enabled: true, revision: 1, ..<_>::default() }), 1);
         let name_of = |shown: &[u8]| {
-            let caller = Identity::named("anna").showing(shown);
+            let caller = Identity::named("anna").presenting_token(shown);
             roles.identify(caller, Duration::ZERO).name().to_owned()
         };
         assert_eq!(name_of(b"a token of a keyspace"), "anna");
@@ -254,50 +258,53 @@ mod tests {
             map
         };
         let roles = Roles::default();
-        let doubt = |map| roles.doubt(&map, || Duration::ZERO);
-        assert!(doubt(map(1, true)).is_some(), "nothing was read since the start");
-        assert!(doubt(map(0, true)).is_some(), "the bootstrap enables authentication");
-        assert_eq!(doubt(map(1, false)), None);
+        let unreliable_reason = |map| roles.unreliable_reason(&map, || Duration::ZERO);
+        assert!(unreliable_reason(map(1, true)).is_some(), "nothing was read since the start");
+        assert!(unreliable_reason(map(0, true)).is_some(), "the bootstrap enables authentication");
+        assert_eq!(unreliable_reason(map(1, false)), None);
         roles.publish(None, 5);
-        assert!(doubt(map(6, true)).is_some(), "another node has told of users");
-        assert_eq!(doubt(map(5, true)), None, "they were disabled since");
+        assert!(unreliable_reason(map(6, true)).is_some(), "another node has told of users");
+        assert_eq!(unreliable_reason(map(5, true)), None, "they were disabled since");
         let record = AuthRecord { enabled: true, revision: 1, ..<_>::default() };
         roles.publish(Some(&record), 6);
-        assert_eq!(doubt(map(7, true)), None);
+        assert_eq!(unreliable_reason(map(7, true)), None);
     }
 
     #[test]
     fn nothing_is_open_while_callers_have_to_be_users_or_may_have_to_be() {
         let record = |revision, enabled| AuthRecord { revision, enabled, ..<_>::default() };
         let roles = Roles::default();
-        assert!(!roles.are_open(Revision(0)), "a bootstrap may enable authentication");
-        assert!(!roles.are_open(Revision(1)), "nothing was read since the start");
+        assert!(!roles.allow_everything(Revision(0)), "a bootstrap may enable authentication");
+        assert!(!roles.allow_everything(Revision(1)), "nothing was read since the start");
         roles.publish(None, 5);
-        assert!(roles.are_open(Revision(5)) && !roles.are_open(Revision(6)));
+        assert!(roles.allow_everything(Revision(5)) && !roles.allow_everything(Revision(6)));
         roles.publish(Some(&record(1, true)), 6);
-        assert!(!roles.are_open(Revision(5)) && !roles.are_open(Revision(6)));
+        assert!(!roles.allow_everything(Revision(5)) && !roles.allow_everything(Revision(6)));
         roles.publish(Some(&record(2, false)), 7);
-        assert!(roles.are_open(Revision(7)));
+        assert!(roles.allow_everything(Revision(7)));
         let limited = Roles::new(Some(Duration::from_secs(10)));
         limited.publish(None, 5);
-        assert!(!limited.are_open(Revision(5)), "that there are no users counts for a while only");
+        assert!(
+            !limited.allow_everything(Revision(5)),
+            "that there are no users counts for a while only"
+        );
     }
 
     #[test]
     fn users_count_for_a_limited_time_after_they_were_confirmed_if_that_is_configured() {
         let at = Duration::from_secs;
         let roles = Roles::new(Some(at(10)));
-        let doubt = |cluster, now| {
+        let unreliable_reason = |cluster, now| {
             let map = ClusterMap::new(ClusterId(cluster), Revision(1));
-            roles.doubt(&map, || at(now)).is_some()
+            roles.unreliable_reason(&map, || at(now)).is_some()
         };
-        assert!(doubt(1, 3), "they were never confirmed");
-        assert!(!doubt(0, 3), "a node without a cluster can be founded");
+        assert!(unreliable_reason(1, 3), "they were never confirmed");
+        assert!(!unreliable_reason(0, 3), "a node without a cluster can be founded");
         roles.confirm(at(5));
         roles.confirm(at(4));
-        assert!(!doubt(1, 14) && doubt(1, 15));
+        assert!(!unreliable_reason(1, 14) && unreliable_reason(1, 15));
         let changes = roles.changes();
-        roles.judge_again();
+        roles.recheck_streams();
         assert!(changes.has_changed().unwrap(), "what is open is judged again");
         assert!(!Roles::default().is_stale(Duration::MAX), "without a limit they always count");
     }

@@ -17,7 +17,7 @@ use holdfast_wire::v1::{Permission, Role};
 
 use super::is_cluster_credential;
 use super::queues::are_of_queue;
-use crate::auth::{Access, Identity, Keys, NODE_USER, Proof, Verb};
+use crate::auth::{Access, AuthMethod, Identity, Keys, NODE_USER, Verb};
 use crate::errors::ApiError;
 use crate::interval::Interval;
 
@@ -171,7 +171,7 @@ impl Rules {
     /// # Errors
     /// [`ApiError::Unauthenticated`]: the caller has no credential, or it was revoked.
     /// [`ApiError::PermissionDenied`].
-    pub fn judge(&self, caller: &Identity, access: Access<'_>) -> Result<(), ApiError> {
+    pub fn check_permission(&self, caller: &Identity, access: Access<'_>) -> Result<(), ApiError> {
         if let Some(client) = caller.client_of_tenant() {
             let is_own = match access {
                 Access::Observe => true,
@@ -200,19 +200,21 @@ impl Rules {
     }
 
     /// Whether the caller's credential is valid, and has not been revoked since.
-    pub fn is_proven(&self, caller: &Identity) -> bool {
+    pub fn is_authenticated(&self, caller: &Identity) -> bool {
         let name = caller.name();
-        match caller.proof() {
-            Proof::None => false,
-            Proof::Trusted | Proof::Certificate => true,
-            Proof::Key(id) => self.key(id).is_some_and(|key| *key.user == *name),
-            Proof::Token(revision) => name == NODE_USER || self.are_tokens_valid(name, *revision),
+        match caller.auth_method() {
+            AuthMethod::None => false,
+            AuthMethod::Trusted | AuthMethod::Certificate => true,
+            AuthMethod::Key(id) => self.key(id).is_some_and(|key| *key.user == *name),
+            AuthMethod::Token(revision) => {
+                name == NODE_USER || self.are_tokens_valid(name, *revision)
+            }
         }
     }
 
     fn role_of(&self, caller: &Identity) -> Result<CallerRole<'_>, ApiError> {
         let name = caller.name();
-        if !self.is_proven(caller) {
+        if !self.is_authenticated(caller) {
             let text = match caller.token() {
                 Some(_) => INVALID,
                 None => {
@@ -313,7 +315,7 @@ pub fn check_administrator(record: &AuthRecord, caller: &Identity) -> Result<(),
     let users = record.users.iter().filter(|user| user.name == caller.name()).cloned().collect();
     let roles = record.roles.clone();
     let own = AuthRecord { enabled: true, users, roles, ..AuthRecord::default() };
-    Rules::of(&own).judge(caller, Access::Administer)
+    Rules::of(&own).check_permission(caller, Access::Administer)
 }
 
 /// Whether a permission is to administer all keyspaces, and so the cluster.
@@ -361,7 +363,7 @@ mod tests {
     }
 
     fn may(rules: &Rules, access: Access<'_>) -> bool {
-        rules.judge(&Identity::named("anna"), access).is_ok()
+        rules.check_permission(&Identity::named("anna"), access).is_ok()
     }
 
     #[test]
@@ -450,29 +452,36 @@ mod tests {
     #[test]
     fn only_who_has_proven_a_name_is_anybody() {
         let rules = rules(vec![everything()]);
-        let judged = |caller: &Identity| rules.judge(caller, Access::Administer);
-        let by = |name: &str, proof| Identity::ANONYMOUS.proven(name.into(), proof);
+        let judged = |caller: &Identity| rules.check_permission(caller, Access::Administer);
+        let by = |name: &str, auth_method| Identity::ANONYMOUS.proven(name.into(), auth_method);
         for caller in [
             Identity::ANONYMOUS,
-            Identity::ANONYMOUS.showing(b"something"),
-            by("anna", Proof::Key("0".into())),
+            Identity::ANONYMOUS.presenting_token(b"something"),
+            by("anna", AuthMethod::Key("0".into())),
         ] {
             assert!(judged(&caller).is_err_and(|error| error.is_unauthenticated()), "{caller:?}");
         }
-        let stranger = by("bob", Proof::Certificate);
+        let stranger = by("bob", AuthMethod::Certificate);
         assert_eq!(judged(&stranger), Err(ApiError::PermissionDenied));
-        let with_token = judged(&stranger.showing(b"of a keyspace"));
+        let with_token = judged(&stranger.presenting_token(b"of a keyspace"));
         assert!(with_token.is_err_and(|error| error.is_unauthenticated()));
         for name in ["anna", "root", NODE_USER] {
-            assert_eq!(judged(&by(name, Proof::Certificate)), Ok(()));
+            assert_eq!(judged(&by(name, AuthMethod::Certificate)), Ok(()));
         }
         let without_users = Rules { is_enabled: true, ..Rules::default() };
-        let root = by("root", Proof::Certificate);
-        assert_eq!(without_users.judge(&root, Access::Administer), Ok(()), "root always is one");
+        let root = by("root", AuthMethod::Certificate);
+        assert_eq!(
+            without_users.check_permission(&root, Access::Administer),
+            Ok(()),
+            "root always is one"
+        );
     }
 
     #[test]
     fn until_users_are_enabled_everybody_may_do_everything() {
-        assert_eq!(Rules::default().judge(&Identity::ANONYMOUS, Access::Administer), Ok(()));
+        assert_eq!(
+            Rules::default().check_permission(&Identity::ANONYMOUS, Access::Administer),
+            Ok(())
+        );
     }
 }

@@ -33,7 +33,7 @@ use tokens::TokenExpiry;
 pub use passwords::{Caller, HASH_THREADS_MAX, PASSWORD_BYTES, Password};
 
 /// Logs a warning, once, that a password came from another machine without TLS.
-pub fn note_open_password(from: IpAddr) {
+pub fn warn_of_plaintext_password(from: IpAddr) {
     static IS_LOGGED: AtomicBool = AtomicBool::new(false);
     if !IS_LOGGED.swap(true, Ordering::Relaxed) {
         tracing::warn!(
@@ -117,7 +117,7 @@ impl Users {
     ///
     /// # Errors
     /// [`ApiError::Overloaded`], [`ApiError::Deadline`].
-    pub async fn is_right(
+    pub async fn check_password(
         &self,
         auth: &AuthStore,
         caller: Caller<'_>,
@@ -138,7 +138,7 @@ impl Users {
     ///
     /// # Errors
     /// As [`Users::check_password`].
-    pub async fn is_right_in_cluster(
+    pub async fn check_cluster_password(
         &self,
         rules: &Rules,
         caller: Caller<'_>,

@@ -15,7 +15,7 @@ use holdfast_gateway::api::ApiError;
 use holdfast_kv::Outcome;
 use holdfast_kv::command::ReleaseMarks;
 use holdfast_model::{RangeId, Span};
-use holdfast_runtime::{Deadline, few_at_once, sleep};
+use holdfast_runtime::{Deadline, join_limited, sleep};
 use holdfast_wire::v1;
 
 use super::BackupSchedules;
@@ -59,7 +59,7 @@ impl BackupSchedules {
                 releases.push(async move { (keyspace, wanted, released.await) });
             }
             let released =
-                few_at_once(releases.into_iter(), CONCURRENT_RELEASES, |now| now * 2).await;
+                join_limited(releases.into_iter(), CONCURRENT_RELEASES, |now| now * 2).await;
             for (keyspace, wanted, outcome) in released {
                 // `Marked` is also the outcome of a release, and has the range's current span.
                 match outcome {

@@ -55,7 +55,7 @@ impl Joiner {
         let raised = self
             .context
             .pool
-            .run(move || files.raise(version).and_then(|()| files.set_newcomer(true)));
+            .run(move || files.raise_version(version).and_then(|()| files.set_newcomer(true)));
         raised.await.map_err(|error| error.to_string())??;
         self.bootstrap.become_member(map, node).await?;
         tracing::info!(cluster = %seed.cluster, %node, seed = seed.address, "joined the cluster");

@@ -47,7 +47,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use holdfast_env::defect;
-use holdfast_gateway::api::{ApiError, Reply};
+use holdfast_gateway::api::{ApiError, ApiFuture};
 use holdfast_kv::command::{AUTH_TOKEN_KEY_BYTES, Condition};
 use holdfast_model::{ClusterId, ClusterMap, NodeId, RangeId, Splits};
 use holdfast_runtime::Deadline;
@@ -149,7 +149,7 @@ impl Bootstrap {
         self: &'a Arc<Self>,
         request: v1::InitRequest,
         deadline: Deadline,
-    ) -> Reply<'a, v1::InitResponse> {
+    ) -> ApiFuture<'a, v1::InitResponse> {
         // Boxed, so that it is not compiled again for a node that bootstraps a cluster at its
         // start.
         Box::pin(async move {
@@ -312,7 +312,7 @@ impl Bootstrap {
         };
         let files = self.context.files.clone();
         let stored = plan.clone();
-        self.blocking(move || files.begin_founding(&stored)).await?;
+        self.blocking(move || files.save_bootstrap_plan(&stored)).await?;
         Ok(plan)
     }
 
@@ -350,7 +350,7 @@ impl Bootstrap {
             self.take_steps(plan, deadline).await?;
         }
         let files = self.context.files.clone();
-        self.blocking(move || files.end_founding()).await?;
+        self.blocking(move || files.delete_bootstrap_plan()).await?;
         tracing::info!(nodes = plan.nodes.len(), "bootstrapped the cluster");
         Ok(())
     }
@@ -418,7 +418,7 @@ impl Bootstrap {
     }
 
     async fn send_plan(&self, address: &str, request: BootstrapRequest) -> Result<(), ApiError> {
-        let response = self.context.transport.found(address, request);
+        let response = self.context.transport.bootstrap(address, request);
         let response = response.map_err(ApiError::NotReady)?.await;
         let response =
             response.map_err(|problem| ApiError::NotReady(format!("{address}: {problem}")))?;
@@ -469,7 +469,7 @@ impl Bootstrap {
         let files = self.context.files.clone();
         self.context
             .pool
-            .run(move || files.raise(version))
+            .run(move || files.raise_version(version))
             .await
             .map_err(|error| error.to_string())??;
         if version >= REACHED_IN_BOOTSTRAP {
@@ -585,7 +585,7 @@ impl Bootstrap {
     /// Reads the plan of a bootstrap that was begun here and is not finished.
     async fn load_plan(&self) -> Result<Option<BootstrapPlan>, ApiError> {
         let files = self.context.files.clone();
-        self.blocking(move || files.founding()).await
+        self.blocking(move || files.load_bootstrap_plan()).await
     }
 
     /// Finishes a bootstrap that was interrupted after this node had joined the cluster.

@@ -9,7 +9,7 @@
 //! A check is periodic, or *manual* if an operator requested it. Before a replica is replaced, a
 //! manual check searches for the records that differ.
 //!
-//! A *range* is a shard. A *member* is one of its replicas, and a member's `Content` is its
+//! A *range* is a shard. A *member* is one of its replicas, and a member's `DataDigests` is its
 //! digests, with the version of the binary that computed them.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,12 +21,12 @@ use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{FutureExt, StreamExt};
 use holdfast_env::lock::Mutex;
-use holdfast_gateway::api::{ApiError, Items};
+use holdfast_gateway::api::{ApiError, ApiStream};
 use holdfast_kv::command::Expire;
-use holdfast_kv::{Command, Level, Subtree, Subtrees, differing_parts};
+use holdfast_kv::{Command, Level, Subtree, Subtrees, differing_sections};
 use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId, Span};
-use holdfast_placement::{Comparison, Content, Judgement, judge};
-use holdfast_replica::Hosted;
+use holdfast_placement::{Comparison, DataDigests, DivergenceVerdict, judge};
+use holdfast_replica::HostedReplica;
 use holdfast_runtime::{Backoff, Deadline};
 use holdfast_wire::peer::v1::digest_response::State as DigestState;
 use holdfast_wire::peer::v1::{DigestRequest, DigestResponse, TreeLevel};
@@ -36,7 +36,7 @@ use tokio::sync::oneshot;
 use super::descent::{DifferingRecords, HeldDigests, list_records};
 use super::digest::DigestReader;
 use super::divergence::{ConsistencyVerdicts, Divergence, PriorVerdict};
-use crate::deps::Digests;
+use crate::deps::DigestStream;
 use crate::shared::Context;
 use crate::system_range::layout::Records;
 use crate::system_range::store::ACCESS_TIMEOUT;
@@ -84,7 +84,7 @@ struct ResponseStream {
     /// The release that the node runs.
     version: String,
     /// The responses after the first.
-    later: Digests,
+    later: DigestStream,
 }
 
 /// The response stream of each member that has accepted a request, or its failure.
@@ -132,7 +132,7 @@ struct HeldState {
 impl HeldState {
     /// Keeps polling `responses`, because a local replica checks whether it may still keep the
     /// state only when polled.
-    fn new(index: LogIndex, mut responses: Digests) -> Self {
+    fn new(index: LogIndex, mut responses: DigestStream) -> Self {
         let (release, released) = oneshot::channel::<()>();
         drop(holdfast_runtime::spawn(async move {
             tokio::select! {
@@ -145,7 +145,7 @@ impl HeldState {
 }
 
 /// The digests of a member and its kept state, or the reason why it returned no digests.
-type DigestResult = Result<(Content, Option<HeldState>), DigestError>;
+type DigestResult = Result<(DataDigests, Option<HeldState>), DigestError>;
 /// The result of each member.
 type DigestResults = Vec<(ReplicaId, DigestResult)>;
 /// The states that members hold.
@@ -154,9 +154,9 @@ type HeldStates = BTreeMap<ReplicaId, HeldState>;
 /// A range with its members at the beginning of a comparison.
 struct ComparedRange<'a> {
     /// The leading replica, on this node.
-    hosted: &'a Hosted,
+    hosted: &'a HostedReplica,
     members: BTreeMap<ReplicaId, NodeId>,
-    contents: BTreeMap<ReplicaId, Content>,
+    contents: BTreeMap<ReplicaId, DataDigests>,
     /// A message for each member that could not be compared.
     absent: Vec<String>,
 }
@@ -192,7 +192,7 @@ impl ConsistencyChecker {
     }
 
     /// Compares the replicas of a range that is led here, as long as the result is polled.
-    pub(crate) fn check(self: Arc<Self>, range: RangeId) -> Items<v1::CheckResponse> {
+    pub(crate) fn check(self: Arc<Self>, range: RangeId) -> ApiStream<v1::CheckResponse> {
         let progress = Arc::new(Progress::default());
         let seen = progress.clone();
         let work = Box::pin(async move { self.check_range(range, true, &seen).await });
@@ -279,7 +279,7 @@ impl ConsistencyChecker {
         };
         let (judgement, last_replacement) = self.judgement(&compared, is_manual).await;
         match judgement {
-            Judgement::Equal => {
+            DivergenceVerdict::Equal => {
                 // Records that a simulation has reached this state.
                 holdfast_env::sometimes!(REPLICAS_COMPARED);
                 let lineages = compared.contents.iter().map(|(id, found)| (*id, found.lineage));
@@ -287,12 +287,12 @@ impl ConsistencyChecker {
                 tracing::debug!(%range, replicas = result.replicas, "replicas are equal");
                 Ok(self.verdicts.forget_difference(&prior).await.ok().map(|()| result))
             }
-            Judgement::Incomplete => Ok(Some(result)),
-            Judgement::Incomparable => {
+            DivergenceVerdict::Incomplete => Ok(Some(result)),
+            DivergenceVerdict::Incomparable => {
                 let obstacle = "the nodes run different versions; finish the upgrade first".into();
                 Ok(Some(v1::CheckResult { obstacle, ..result }))
             }
-            Judgement::Different { replicas, model, remedy } => {
+            DivergenceVerdict::Different { replicas, model, remedy } => {
                 let differences = differences(&compared, span, &replicas, model, listings);
                 let remedy = match remedy {
                     Ok(remedy) => self.check_moves().await.map(|()| remedy),
@@ -322,7 +322,8 @@ impl ConsistencyChecker {
         prior: &mut PriorVerdict,
         progress: &Progress,
     ) -> BTreeMap<ReplicaId, DifferingRecords> {
-        let Judgement::Different { replicas, model, .. } = self.judge_contents(compared, false)
+        let DivergenceVerdict::Different { replicas, model, .. } =
+            self.judge_contents(compared, false)
         else {
             return BTreeMap::new();
         };
@@ -375,13 +376,17 @@ impl ConsistencyChecker {
 
     /// Judges a comparison. Periodic checks may replace one replica a day, so this also returns the
     /// revision of the record of the last replacement.
-    async fn judgement(&self, compared: &ComparedRange<'_>, is_manual: bool) -> (Judgement, u64) {
+    async fn judgement(
+        &self,
+        compared: &ComparedRange<'_>,
+        is_manual: bool,
+    ) -> (DivergenceVerdict, u64) {
         let judgement = self.judge_contents(compared, false);
-        if !matches!(&judgement, Judgement::Different { remedy: Ok(_), .. }) {
+        if !matches!(&judgement, DivergenceVerdict::Different { remedy: Ok(_), .. }) {
             return (judgement, 0);
         }
-        let (is_spent, revision) = self.verdicts.has_replaced_lately().await;
-        if is_spent && !is_manual {
+        let (is_rate_limited, revision) = self.verdicts.has_replaced_lately().await;
+        if is_rate_limited && !is_manual {
             (self.judge_contents(compared, true), revision)
         } else {
             (judgement, revision)
@@ -396,7 +401,11 @@ impl ConsistencyChecker {
         if records.allows_moves() { Ok(()) } else { Err(OLD_VERSION.to_owned()) }
     }
 
-    fn judge_contents(&self, compared: &ComparedRange<'_>, is_spent: bool) -> Judgement {
+    fn judge_contents(
+        &self,
+        compared: &ComparedRange<'_>,
+        is_rate_limited: bool,
+    ) -> DivergenceVerdict {
         let (range, membership) =
             (compared.hosted.group.range, compared.hosted.replica.membership());
         let agreed = self.agreed.lock().get(&range).cloned().unwrap_or_default();
@@ -408,7 +417,7 @@ impl ConsistencyChecker {
             is_moving: self.context.system_range.peek().moves.contains_key(&range)
                 || membership.is_joint()
                 || membership.members != compared.members,
-            is_spent,
+            is_rate_limited,
         })
     }
 
@@ -416,7 +425,7 @@ impl ConsistencyChecker {
     /// members can be compared.
     async fn compare<'a>(
         &self,
-        hosted: &'a Hosted,
+        hosted: &'a HostedReplica,
         members: BTreeMap<ReplicaId, NodeId>,
         is_manual: bool,
         progress: &Progress,
@@ -509,7 +518,7 @@ impl ConsistencyChecker {
     /// first failure that ends the comparison.
     async fn compare_at(
         &self,
-        hosted: &Hosted,
+        hosted: &HostedReplica,
         members: &BTreeMap<ReplicaId, NodeId>,
         ahead: u64,
         is_manual: bool,
@@ -603,7 +612,7 @@ pub(super) fn should_retry(obstacle: &str, progress: &Progress) -> bool {
 
 /// Whether a replica belongs to the child of a split that `records` do not show yet. No verdict on
 /// it could be recorded.
-pub(super) fn is_unpublished(hosted: &Hosted, records: &Records) -> bool {
+pub(super) fn is_unpublished(hosted: &HostedReplica, records: &Records) -> bool {
     hosted.descriptor.parent_range_id != 0 && !records.ranges.contains_key(&hosted.group.range)
 }
 
@@ -614,7 +623,7 @@ fn last(result: v1::CheckResult) -> v1::CheckResponse {
 
 /// Waits for the next response of a replica.
 async fn next(
-    responses: &mut Digests,
+    responses: &mut DigestStream,
     time_limit: Duration,
 ) -> Result<DigestResponse, DigestError> {
     let absent = |why: &str| DigestError::Unavailable(why.to_owned());
@@ -649,18 +658,18 @@ async fn read_together(
 async fn content(
     replica: ReplicaId,
     index: LogIndex,
-    mut responses: Digests,
+    mut responses: DigestStream,
     progress: &Progress,
 ) -> DigestResult {
     let DigestResponse { digests, version, lineage, held, .. } =
         await_final_response(replica, &mut responses, progress).await?;
-    Ok((Content { digests, version, lineage }, held.then(|| HeldState::new(index, responses))))
+    Ok((DataDigests { digests, version, lineage }, held.then(|| HeldState::new(index, responses))))
 }
 
 /// Records a replica's progress until it has read everything, and returns its final response.
 async fn await_final_response(
     replica: ReplicaId,
-    responses: &mut Digests,
+    responses: &mut DigestStream,
     progress: &Progress,
 ) -> Result<DigestResponse, DigestError> {
     loop {
@@ -679,7 +688,7 @@ async fn await_final_response(
 
 /// Advances the log of a range that is led here to `index`. If clients do not write enough, it
 /// proposes entries that only remove keys that have expired anyway.
-async fn advance_log_to(hosted: &Hosted, index: LogIndex) -> Result<(), ApiError> {
+async fn advance_log_to(hosted: &HostedReplica, index: LogIndex) -> Result<(), ApiError> {
     let deadline = Deadline::after(LOG_ADVANCE_TIMEOUT);
     let command = Command::single(Expire { keys_max: 1 });
     while hosted.replica.reader().point().index < index {
@@ -707,7 +716,7 @@ fn differences(
     let digests = |id: &ReplicaId| compared.contents.get(id).map(|content| &content.digests[..]);
     let model = model.as_ref().and_then(digests);
     let parts = |id: &ReplicaId| {
-        let parts = model.zip(digests(id)).map(|(model, own)| differing_parts(span, model, own));
+        let parts = model.zip(digests(id)).map(|(model, own)| differing_sections(span, model, own));
         parts.unwrap_or_default().iter().map(ToString::to_string).collect()
     };
     let node = |id: ReplicaId| compared.members.get(&id).map_or(0, |node| node.0);

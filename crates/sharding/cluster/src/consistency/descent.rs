@@ -2,7 +2,7 @@
 //!
 //! A *digest* is the hashes of the top-level subtrees of a replica's data. Each replica still holds
 //! the state that was compared. The search descends the Merkle trees of those states, into the
-//! subtrees whose hashes differ. [`holdfast_kv::Descent`] chooses each `Level`, a request for the
+//! subtrees whose hashes differ. [`holdfast_kv::MerkleDiff`] chooses each `Level`, a request for the
 //! children of some subtrees, and this module sends it. The check's *verdict* on which replicas
 //! differ does not depend on the result, so a failure only leaves the records unlisted.
 
@@ -12,8 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, try_join_all};
 use holdfast_kv::{
-    DIFFERENCES_MAX, Descent, Differences, IndexEntry, Level, Mismatch, RecordName, RecordSubject,
-    Subtrees,
+    DIFFERENCES_MAX, Differences, IndexEntry, Level, MerkleDiff, Mismatch, RecordName,
+    RecordSubject, Subtrees,
 };
 use holdfast_model::ReplicaId;
 use holdfast_wire::v1;
@@ -67,8 +67,8 @@ pub(super) async fn list_records(
 async fn descend(
     parties: &HeldDigests<'_>,
     read: &ReadLevel<'_>,
-) -> Result<(Descent, BTreeMap<ReplicaId, Subtrees>), String> {
-    let mut descent = Descent::new(&parties.values().copied().collect::<Vec<_>>());
+) -> Result<(MerkleDiff, BTreeMap<ReplicaId, Subtrees>), String> {
+    let mut descent = MerkleDiff::new(&parties.values().copied().collect::<Vec<_>>());
     loop {
         let reads: Vec<_> = parties.keys().map(|id| read(*id, descent.level())).collect();
         let results = try_join_all(reads).await?;

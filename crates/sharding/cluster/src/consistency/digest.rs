@@ -8,7 +8,7 @@
 //! If they differ between replicas, further requests read one level of the state's Merkle tree at a
 //! time, to locate the records that differ.
 //!
-//! A consistency check compares the replicas of one *range* (shard). `Hosted` is a replica on this
+//! A consistency check compares the replicas of one *range* (shard). `HostedReplica` is a replica on this
 //! node, and a `Digester` hashes a captured state in steps.
 
 use std::sync::{Arc, OnceLock, Weak};
@@ -20,11 +20,11 @@ use holdfast_env::TokenBucket;
 use holdfast_env::lock::Mutex;
 use holdfast_kv::{Digester, Level, LevelReader, MerkleTree};
 use holdfast_model::{LogIndex, RangeId, ReplicaId};
-use holdfast_replica::Hosted;
+use holdfast_replica::HostedReplica;
 use holdfast_wire::peer::v1::digest_response::State;
 use holdfast_wire::peer::v1::{DigestRequest, DigestResponse, Room, Subtree, TreeLevel};
 
-use crate::deps::Digests;
+use crate::deps::DigestStream;
 use crate::shared::Context;
 use crate::versions::VERSION;
 
@@ -91,7 +91,7 @@ enum Stage {
 struct Reading {
     reader: Arc<DigestReader>,
     /// The replica on this node.
-    hosted: Arc<Hosted>,
+    hosted: Arc<HostedReplica>,
     reservation: Arc<Reservation>,
     /// Whether the state is held after its digests are sent.
     holds: bool,
@@ -127,13 +127,13 @@ impl DigestReader {
     }
 
     /// Returns the progress of reading a replica of this node, and last its digests.
-    pub(crate) fn digest_here(self: Arc<Self>, request: DigestRequest) -> Digests {
+    pub(crate) fn digest_here(self: Arc<Self>, request: DigestRequest) -> DigestStream {
         let next = |stage: Stage| async move {
             match stage {
                 Stage::Received(reader, request) => begin(reader, &request).map(Some),
                 Stage::Reserved(reservation) => expire(reservation).await.map(Some),
                 Stage::Waiting(reading, captured) => reading.wait(captured).await.map(Some),
-                Stage::Reading(reading, digester) => reading.read_on(digester).await.map(Some),
+                Stage::Reading(reading, digester) => reading.read_more(digester).await.map(Some),
                 Stage::Holding(reading, tree) => reading.hold(tree).await.map(Some),
                 Stage::Descending(reading, level) => reading.read_level(level).await.map(Some),
                 Stage::Finished => Ok(None),
@@ -144,7 +144,7 @@ impl DigestReader {
 
     /// Returns a number that changes whenever the replica's data may have been copied from
     /// elsewhere: with each start of this node, and with each snapshot that the replica installs.
-    fn lineage(&self, hosted: &Hosted) -> u64 {
+    fn lineage(&self, hosted: &HostedReplica) -> u64 {
         let run = *self.run.get_or_init(|| self.context.entropy.u64());
         run.wrapping_add(hosted.replica.snapshots_installed())
     }
@@ -159,7 +159,7 @@ async fn expire(_reservation: Arc<Reservation>) -> StageResult {
 
 /// Checks that there is disk space for the files that a held state keeps from being deleted.
 fn check_disk_space(reader: &DigestReader) -> Result<(), String> {
-    match reader.context.registry.room() {
+    match reader.context.registry.space_level() {
         // `Room` is the level of free disk space, and `Unspecified` means enough.
         Room::Unspecified => Ok(()),
         Room::Scarce | Room::None => Err("it has too little free disk space for a check".into()),
@@ -219,7 +219,7 @@ fn level_reader(
 impl Reading {
     fn new(
         reader: Arc<DigestReader>,
-        hosted: Arc<Hosted>,
+        hosted: Arc<HostedReplica>,
         reservation: Arc<Reservation>,
         holds: bool,
     ) -> Self {
@@ -263,17 +263,17 @@ impl Reading {
         Ok(held)
     }
 
-    async fn read_on(mut self, mut digester: Box<Digester>) -> StageResult {
+    async fn read_more(mut self, mut digester: Box<Digester>) -> StageResult {
         let held = self.check_limits()?;
         // Reading from memtables would pin them until the end, and new writes need that memory.
-        if !digester.leave_memory() {
+        if !digester.release_memtables() {
             if held > FLUSH_MAX {
                 return Err("its memtables are not being flushed".into());
             }
             holdfast_runtime::sleep(STEP).await;
             return Ok((self.progress(), Stage::Reading(self, digester)));
         }
-        let (digester, digests) = self.step(digester, Digester::read_on).await?;
+        let (digester, digests) = self.step(digester, Digester::read_more).await?;
         let Some(digests) = digests else {
             return Ok((self.progress(), Stage::Reading(self, digester)));
         };
@@ -297,7 +297,7 @@ impl Reading {
 
     async fn read_level(mut self, level: Box<LevelReader>) -> StageResult {
         self.check_limits()?;
-        let (level, subtrees) = self.step(level, LevelReader::read_on).await?;
+        let (level, subtrees) = self.step(level, LevelReader::read_more).await?;
         let Some(subtrees) = subtrees else {
             return Ok((self.progress(), Stage::Descending(self, level)));
         };

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use holdfast_gateway::api::ApiError;
 use holdfast_kv::command::{Compare, TxnStep};
 use holdfast_model::{RangeId, ReplicaId, millis};
-use holdfast_placement::Doubt;
+use holdfast_placement::ReplacementBlocker;
 use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::{DivergenceRecord, ReplacementRecord};
 use holdfast_wire::v1;
@@ -212,7 +212,7 @@ impl ConsistencyVerdicts {
         let mut written = self.write_difference(&divergence, prior).await;
         if matches!(written, Ok(None)) {
             // The leader of another range may have found a difference at the same time.
-            divergence.remedy = Err(Doubt::Spent.to_string());
+            divergence.remedy = Err(ReplacementBlocker::RateLimited.to_string());
             written = self.write_difference(&divergence, prior).await;
         }
         let consequence = match written {

@@ -20,7 +20,7 @@ use holdfast_model::RangeId;
 
 use super::check::{ConsistencyChecker, Progress, is_unpublished, should_retry};
 use crate::control::{ControlLoop, Trigger};
-use crate::own_node::Phase;
+use crate::own_node::NodePhase;
 use crate::shared::Context;
 
 /// Interval between two polls for ranges that are due.
@@ -83,7 +83,7 @@ impl ControlLoop for CheckScheduler {
 
     /// Checks the ranges that this node leads and that are due, one after another.
     async fn step(&mut self) -> Trigger {
-        if self.context.own.phase() != Phase::Serving {
+        if self.context.own.phase() != NodePhase::Serving {
             return Trigger::Tick(POLL_INTERVAL);
         }
         let interval = self.context.checks.interval;

@@ -23,7 +23,7 @@ use std::time::Duration;
 use holdfast_gateway::api::ApiError;
 use holdfast_kv::command::MARK_KEEP_MS;
 use holdfast_model::{RangeId, Revision, millis};
-use holdfast_replica::{Hosted, ReadLevel, ReadRequest};
+use holdfast_replica::{HostedReplica, ReadLevel, ReadRequest};
 use holdfast_runtime::{Backoff, Deadline, sleep};
 use holdfast_wire::peer::v1::{CutClose, CutOpen, CutPrepare, CutRange};
 use holdfast_wire::v1;
@@ -210,7 +210,7 @@ impl CutCoordinator {
 
     async fn attempt(
         &self,
-        system: &Hosted,
+        system: &HostedReplica,
         job: &mut CutJob<'_>,
         shared: &mut SharedState,
     ) -> Result<v1::CutResponse, ApiError> {
@@ -328,7 +328,7 @@ impl CutCoordinator {
     /// Returns the records of range 0 at `revision`, which are usually this node's copy.
     async fn records_at(
         &self,
-        system: &Hosted,
+        system: &HostedReplica,
         revision: Revision,
         job: &CutJob<'_>,
     ) -> Result<Arc<Records>, ApiError> {

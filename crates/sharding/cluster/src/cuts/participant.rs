@@ -25,7 +25,7 @@ use holdfast_env::lock::Mutex;
 use holdfast_kv::command::Mark;
 use holdfast_model::RangeId;
 use holdfast_replica::{
-    DecisionHold, Gate, Hosted, MarkError, PendingMark, ReadLevel, ReadRequest,
+    CutGate, DecisionHold, HostedReplica, MarkError, PendingMark, ReadLevel, ReadRequest,
 };
 use holdfast_runtime::{Deadline, stall_point};
 use holdfast_wire::peer::v1::cut_step_request::Step;
@@ -55,7 +55,7 @@ pub(super) struct CutParticipant {
 
 /// A closed gate with the marks that wait for it.
 struct ClosedGate {
-    gate: Gate,
+    gate: CutGate,
     /// The time of the close, on the monotonic clock.
     since: Duration,
     /// The time after which the gate opens by itself.
@@ -92,7 +92,7 @@ impl CutParticipant {
             self.context.cut_pause.begin();
         }
         self.context.cut_pause.await_transfers(&prepare.range_ids, deadline).await;
-        // A `Hosted` is a replica on this node.
+        // A `HostedReplica` is a replica on this node.
         let led: Vec<_> = wanted().filter(|hosted| hosted.leads()).collect();
         let request = ReadRequest::new(ReadLevel::Lease, deadline);
         let confirmed = join_all(led.iter().map(|hosted| hosted.replica.read(&request))).await;
@@ -122,7 +122,7 @@ impl CutParticipant {
     /// Holds back commit decisions (two-phase commit), and waits until the transactions that are
     /// decided have finished. If time runs out first, the marks show whether the cut is valid
     /// nevertheless.
-    async fn drain(&self, prepare: &CutPrepare, led: &[&Arc<Hosted>], deadline: Deadline) {
+    async fn drain(&self, prepare: &CutPrepare, led: &[&Arc<HostedReplica>], deadline: Deadline) {
         let until = Deadline::after(Duration::from_micros(prepare.drain_us).min(HOLD_MAX));
         let holds = led.iter().map(|hosted| hosted.replica.hold_decisions(until)).collect();
         {
@@ -147,7 +147,7 @@ impl CutParticipant {
         self.context.cut_pause.begin();
         let hold = Duration::from_micros(close.hold_us).min(HOLD_MAX);
         let since = self.context.clock.monotonic();
-        let mut closed = ClosedGate { gate: Gate::new(hold), since, hold, marks: Vec::new() };
+        let mut closed = ClosedGate { gate: CutGate::new(hold), since, hold, marks: Vec::new() };
         // The range retains the data at this mark for `keep_ms`, on behalf of the `holder`, a
         // backup schedule. Of that holder's other marks, it keeps only that of `retain_cut`.
         let kept = Mark {
@@ -258,7 +258,7 @@ impl CutParticipant {
     }
 }
 
-fn state_of(hosted: &Hosted) -> CutRange {
+fn state_of(hosted: &HostedReplica) -> CutRange {
     CutRange {
         range_id: hosted.group.range.0,
         suspended: hosted.replica.reader().is_suspended(),

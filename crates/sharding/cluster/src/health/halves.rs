@@ -10,13 +10,13 @@
 //!
 //! A parent that cannot seed its child is a problem of its node, whether or not it leads.
 //!
-//! A *range* is a shard, and its *span* is the interval of key hashes that it owns. `Hosted` is a
+//! A *range* is a shard, and its *span* is the interval of key hashes that it owns. `HostedReplica` is a
 //! replica that runs on this node, and the `registry` lists them.
 
 use std::time::Duration;
 
 use holdfast_model::RangeId;
-use holdfast_replica::Hosted;
+use holdfast_replica::HostedReplica;
 
 use super::Health;
 
@@ -25,14 +25,14 @@ const ELECTED_WITHIN: Duration = Duration::from_secs(3);
 
 impl Health {
     /// Whether a replica was created for a split, and the map does not have its range.
-    pub(super) fn is_unpublished(&self, hosted: &Hosted) -> bool {
+    pub(super) fn is_unpublished(&self, hosted: &HostedReplica) -> bool {
         hosted.descriptor.parent_range_id != 0
             && !self.context.map.peek().ranges.contains_key(&hosted.group.range)
     }
 
     /// Returns the unpublished child of `parent`, if it is overdue for a leader. A child that does
     /// not run here counts as having none.
-    pub(super) fn leaderless_child(&self, parent: &Hosted) -> Option<RangeId> {
+    pub(super) fn leaderless_child(&self, parent: &HostedReplica) -> Option<RangeId> {
         let (child, age) = self.splits.unpublished_child(parent)?;
         let is_led =
             self.context.registry.hosted().get(&child).is_some_and(|child| child.replica.is_led());

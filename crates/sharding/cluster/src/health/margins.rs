@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use holdfast_health::RangeMargin;
 use holdfast_model::{KeyspaceId, Margin, NodeId};
 use holdfast_placement::{NodeState, margin_wanted};
-use holdfast_replica::Hosted;
+use holdfast_replica::HostedReplica;
 use holdfast_wire::peer::v1::Room;
 use holdfast_wire::v1::{ReplicaStatus, VoterSet};
 
@@ -90,7 +90,11 @@ impl ReplicationTargets {
     }
 
     /// Returns the status of a replica. That of a leader has what [`RangeMargin::of`] needs.
-    pub(super) fn report(&self, hosted: &Hosted, connected: &BTreeSet<NodeId>) -> ReplicaStatus {
+    pub(super) fn report(
+        &self,
+        hosted: &HostedReplica,
+        connected: &BTreeSet<NodeId>,
+    ) -> ReplicaStatus {
         let mut status = hosted.status(connected);
         if status.role != "leader" {
             return status;
@@ -128,7 +132,7 @@ impl Health {
         // A leader whose disk hangs does not learn that it was deposed. So it counts only if a
         // quorum has acknowledged it lately (`is_led`).
         let is_stalled = view.stalled.contains(&view.own);
-        let leads = |one: &Hosted| one.leads() && (!is_stalled || one.replica.is_led());
+        let leads = |one: &HostedReplica| one.leads() && (!is_stalled || one.replica.is_led());
         for (range, hosted) in
             hosted.iter().filter(|(_, one)| leads(one) && !self.is_unpublished(one))
         {
@@ -136,7 +140,7 @@ impl Health {
             let report = targets.report(hosted, &connected);
             // `Room::None` is a full disk. The metadata range 0 accepts writes even then.
             let has_disk_space =
-                |node| range.0 == 0 || self.context.fitness.room(node) != Room::None;
+                |node| range.0 == 0 || self.context.fitness.space_level(node) != Room::None;
             let margin = RangeMargin::of(&map, &view, (view.own, &report), has_disk_space);
             margins.entry(keyspace.name.clone()).or_default().push(margin);
         }

@@ -23,11 +23,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use holdfast_env::lock::Mutex;
-use holdfast_gateway::BlockedParts;
+use holdfast_gateway::BlockedTransactions;
 use holdfast_gateway::api::ApiError;
 use holdfast_health::DISK_HANGS;
 use holdfast_model::{NodeId, RangeId, millis};
-use holdfast_replica::Hosted;
+use holdfast_replica::HostedReplica;
 use holdfast_runtime::{Deadline, sleep, timeout};
 use holdfast_wire::peer::v1::ReportRequest;
 use holdfast_wire::v1;
@@ -39,7 +39,7 @@ use crate::backups::describe_all;
 use crate::consistency::ConsistencyVerdicts;
 use crate::keyspaces::ReplacementProblems;
 use crate::moves::MoveStatus;
-use crate::own_node::Phase;
+use crate::own_node::NodePhase;
 use crate::quotas::Quotas;
 use crate::shared::Context;
 use crate::shared::voters::votes;
@@ -47,7 +47,7 @@ use crate::splits::SplitStatus;
 use crate::system_range::{POLL, PROPAGATION_TIMEOUT};
 use crate::versions::VERSION;
 
-pub use ranges::RangeView;
+pub use ranges::RangeStatus;
 
 /// The name of the readiness check that waits for ranges (shards) to gain voters.
 const VOTER_GROWTH_CHECK: &str = "growth";
@@ -68,7 +68,7 @@ pub struct Health {
     verdicts: Arc<ConsistencyVerdicts>,
     quotas: Arc<Quotas>,
     /// The cross-range transactions that hold locks here, and whose outcome this node cannot learn.
-    blocked: OnceLock<BlockedParts>,
+    blocked: OnceLock<BlockedTransactions>,
     /// The time at which the node started.
     started: Duration,
     /// The progress of the replicas in catching up after the start; `None` once they have.
@@ -130,7 +130,7 @@ impl Health {
                 .map(|n| n.0)
                 .collect(),
             disk_full: self.context.fitness.is_disk_full(),
-            room_bytes: self.context.registry.space().room_bytes.unwrap_or_default(),
+            room_bytes: self.context.registry.disk_status().room_bytes.unwrap_or_default(),
             problems: self.problems(),
             // The reasons why moves and splits cannot proceed.
             waits: [self.moves.waiting(), self.splits.waiting()].concat(),
@@ -240,8 +240,8 @@ impl Health {
     /// Returns the checks behind [`Health::readiness`] by name, each with its problem if it fails;
     /// the most important first.
     pub fn checks(&self) -> Vec<(&'static str, Result<(), String>)> {
-        let state = match (self.context.own.phase(), self.context.own.awaited()) {
-            (Phase::Serving, _) => Ok(()),
+        let state = match (self.context.own.phase(), self.context.own.wait_reason()) {
+            (NodePhase::Serving, _) => Ok(()),
             (state, None) => Err(format!("the node is {}", state.name())),
             (state, Some(wait_reason)) => {
                 Err(format!("the node is {}: {wait_reason}", state.name()))
@@ -249,7 +249,7 @@ impl Health {
         };
         let map = match self.context.map.peek().revision.0 {
             0 => {
-                let wait_reason = self.context.own.awaited().filter(|_| state.is_ok());
+                let wait_reason = self.context.own.wait_reason().filter(|_| state.is_ok());
                 let reason = wait_reason.map(|reason| format!(": {reason}")).unwrap_or_default();
                 Err(format!("the node has not received the cluster map yet{reason}"))
             }
@@ -338,7 +338,7 @@ impl Health {
     fn warnings(&self) -> Vec<String> {
         let mut warnings =
             certificates::expiring(&(self.context.certificates)(), self.context.clock.wall());
-        if self.context.registry.space().do_flushes_fail {
+        if self.context.registry.disk_status().do_flushes_fail {
             warnings.push("flushes to the disk have failed recently: see the node's log".into());
         }
         warnings.extend(self.unfinished_fill());
@@ -355,10 +355,10 @@ impl Health {
     /// nodes of a range that it leads are.
     fn space_shortage(&self) -> Option<String> {
         let megabytes = |bytes: u64| bytes / 1_000_000;
-        let space = self.context.registry.space();
+        let disk_status = self.context.registry.disk_status();
         let what = if self.context.fitness.is_disk_full() {
-            space.shortage()
-        } else if space.is_journal_full {
+            disk_status.shortage()
+        } else if disk_status.is_journal_full {
             let (used, limit) = self.context.registry.journal_bytes();
             format!("journal full ({} of {} MB)", megabytes(used), megabytes(limit))
         } else {
@@ -371,7 +371,7 @@ impl Health {
             };
             return (without > 0).then(text);
         };
-        Some(match self.count(|h| h.leads() && h.replica.refuses_growth()) {
+        Some(match self.count(|h| h.leads() && h.replica.rejects_new_data()) {
             0 => what,
             refusing => format!("{what}, writes are rejected in {}", ranges(refusing)),
         })
@@ -379,9 +379,9 @@ impl Health {
 
     /// Describes why no voter of this node syncs.
     fn stall(&self) -> Option<String> {
-        let space = self.context.registry.space();
-        let hang = space.does_disk_hang.then_some(DISK_HANGS);
-        hang.or(space.do_logs_stand_still.then_some(REPLICATION_STALLED)).map(str::to_owned)
+        let disk_status = self.context.registry.disk_status();
+        let hang = disk_status.does_disk_hang.then_some(DISK_HANGS);
+        hang.or(disk_status.do_logs_stand_still.then_some(REPLICATION_STALLED)).map(str::to_owned)
     }
 
     fn leaderless_ranges(&self) -> Option<String> {
@@ -393,12 +393,12 @@ impl Health {
     /// Returns the replicas here that have a vote. The others may be without a leader for long: a
     /// new replica until it is added to its range, a removed one until it is destroyed, and the
     /// child of a split until its parent has split.
-    fn voters(&self) -> Vec<Arc<Hosted>> {
-        let counts = |hosted: &&Arc<Hosted>| votes(hosted) && !self.is_unpublished(hosted);
+    fn voters(&self) -> Vec<Arc<HostedReplica>> {
+        let counts = |hosted: &&Arc<HostedReplica>| votes(hosted) && !self.is_unpublished(hosted);
         self.context.registry.hosted().values().filter(counts).cloned().collect()
     }
 
-    fn count(&self, predicate: impl Fn(&Hosted) -> bool) -> usize {
+    fn count(&self, predicate: impl Fn(&HostedReplica) -> bool) -> usize {
         self.context.registry.hosted().values().filter(|hosted| predicate(hosted)).count()
     }
 }

@@ -3,7 +3,7 @@
 //! A range with a voter on this node is judged by that replica. Any other range is judged by the
 //! cluster map and by what its nodes report about their connections and disks.
 //!
-//! A range is a shard, and range 0 stores the cluster's metadata. `Hosted` is a replica on this
+//! A range is a shard, and range 0 stores the cluster's metadata. `HostedReplica` is a replica on this
 //! node. `fitness` tracks the connections and disks of all nodes, and a `View` is their state at
 //! one moment. `Room` is the level of a node's free disk space.
 
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use holdfast_health::{Availability, View, can_commit, count, voters};
 use holdfast_model::{NodeId, RangeDescriptor, RangeId};
-use holdfast_replica::Hosted;
+use holdfast_replica::HostedReplica;
 use holdfast_wire::peer::v1::Room;
 
 use super::Health;
@@ -19,7 +19,7 @@ use crate::shared::voters::{voter_nodes, votes};
 
 /// The state of a range, as this node sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RangeView {
+pub struct RangeStatus {
     pub range: RangeId,
     /// The name of its keyspace.
     pub keyspace: String,
@@ -33,7 +33,7 @@ pub struct RangeView {
 
 impl Health {
     /// Returns the state of every range in the map. Cost: a pass over all ranges.
-    pub fn ranges(&self) -> Vec<RangeView> {
+    pub fn ranges(&self) -> Vec<RangeStatus> {
         self.ranges_in(&self.context.fitness.view())
     }
 
@@ -53,13 +53,13 @@ impl Health {
         self.context.transport.reach().unreachable
     }
 
-    fn ranges_in(&self, view: &View) -> Vec<RangeView> {
+    fn ranges_in(&self, view: &View) -> Vec<RangeStatus> {
         let map = self.context.map.load();
         let hosted = self.context.registry.hosted();
         let judged = map.ranges.values().map(|range| {
             let voter = hosted.get(&range.id).filter(|hosted| votes(hosted));
             let keyspace = map.keyspace_with_id(range.keyspace);
-            RangeView {
+            RangeStatus {
                 range: range.id,
                 keyspace: keyspace.map(|keyspace| keyspace.name.clone()).unwrap_or_default(),
                 availability: match voter {
@@ -74,7 +74,7 @@ impl Health {
     }
 
     /// Returns the requests that the range of a replica can serve.
-    pub(super) fn availability(&self, view: &View, hosted: &Hosted) -> Availability {
+    pub(super) fn availability(&self, view: &View, hosted: &HostedReplica) -> Availability {
         let replica = &hosted.replica;
         // `is_led` counts only a leader that has been in contact lately.
         let Some(leader) = leader(hosted).filter(|_| replica.is_led()) else {
@@ -111,18 +111,19 @@ impl Health {
     }
 
     /// Returns whether a range that can commit accepts writes that add data, or why it does not.
-    /// `refuses_growth` means that the disk or the journal (the write-ahead log) has no space for
+    /// `rejects_new_data` means that the disk or the journal (the write-ahead log) has no space for
     /// them.
-    fn admission(&self, hosted: &Hosted, leader: NodeId) -> Availability {
+    fn admission(&self, hosted: &HostedReplica, leader: NodeId) -> Availability {
         let usage = self.quotas.usage(hosted.range.keyspace);
         if !self.context.fitness.has_disk_space_for(hosted)
-            || self.context.fitness.room(leader) == Room::None
+            || self.context.fitness.space_level(leader) == Room::None
         {
             Availability::DiskFull
         } else if usage.is_some_and(|usage| usage.is_used_up()) {
             Availability::QuotaReached
         } else if hosted.leads()
-            && (hosted.replica.refuses_growth() || self.context.registry.space().is_journal_full)
+            && (hosted.replica.rejects_new_data()
+                || self.context.registry.disk_status().is_journal_full)
         {
             Availability::DiskFull
         } else if !hosted.replica.reader().alarms().is_empty() {
@@ -135,7 +136,7 @@ impl Health {
 
     /// Returns the ranges that clients can use through this node, and the total number of ranges.
     /// Neither includes range 0.
-    fn served(&self, view: &View) -> (Vec<RangeView>, usize) {
+    fn served(&self, view: &View) -> (Vec<RangeStatus>, usize) {
         let mut ranges = self.ranges_in(view);
         ranges.retain(|range| range.range != RangeId(0));
         let all = ranges.len();
@@ -173,6 +174,6 @@ impl Health {
     }
 }
 
-fn leader(hosted: &Hosted) -> Option<NodeId> {
+fn leader(hosted: &HostedReplica) -> Option<NodeId> {
     hosted.replica.leader().leader.map(|(_, node)| node)
 }

@@ -36,7 +36,7 @@ use holdfast_health::{Availability, count, voters};
 use holdfast_model::{
     ClusterMap, Margin, NodeId, RangeDescriptor, RangeId, ReplicaId, ReplicaRole,
 };
-use holdfast_replica::{GroupId, Hosted, ReadLevel, ReadRequest};
+use holdfast_replica::{GroupId, HostedReplica, ReadLevel, ReadRequest};
 use holdfast_runtime::{Deadline, sleep, timeout};
 
 use super::Health;
@@ -373,7 +373,7 @@ impl Health {
         due.for_each_concurrent(READS_MAX, |hosted| self.confirm(hosted, limit)).await;
     }
 
-    async fn confirm(&self, hosted: Arc<Hosted>, limit: Duration) {
+    async fn confirm(&self, hosted: Arc<HostedReplica>, limit: Duration) {
         let level =
             if defect!(READY_WITHOUT_DATA) { ReadLevel::Follower } else { ReadLevel::Linearizable };
         let request = ReadRequest::new(level, Deadline::after(limit));

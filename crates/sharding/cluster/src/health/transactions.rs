@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use holdfast_gateway::{BlockedPart, BlockedParts};
+use holdfast_gateway::{BlockedTransaction, BlockedTransactions};
 use holdfast_health::{can_commit, count};
 use holdfast_model::RangeId;
 
@@ -22,7 +22,7 @@ const BLOCKED_AFTER: Duration = Duration::from_secs(2);
 impl Health {
     /// Sets the source of the blocked parts. It belongs to the gateway (the node's request router),
     /// which is created later.
-    pub fn attach(&self, blocked: BlockedParts) {
+    pub fn attach(&self, blocked: BlockedTransactions) {
         self.blocked.get_or_init(|| blocked);
     }
 
@@ -35,12 +35,12 @@ impl Health {
 
     /// Returns the age of the oldest part that this node has failed to resolve, or zero.
     pub fn blocked_for(&self) -> Duration {
-        self.blocked_parts().iter().map(|(_, part)| part.age).max().unwrap_or_default()
+        self.blocked_transactions().iter().map(|(_, part)| part.age).max().unwrap_or_default()
     }
 
     /// Describes the oldest blocked transaction. Every user sees it, so it names no key.
     pub(super) fn blocked_transaction(&self) -> Option<String> {
-        let mut blocked = self.blocked_parts();
+        let mut blocked = self.blocked_transactions();
         blocked.retain(|(_, part)| part.age >= BLOCKED_AFTER);
         let (RangeId(range), part) = blocked.iter().max_by_key(|(_, part)| part.age)?;
         let cause = match part.home {
@@ -61,7 +61,7 @@ impl Health {
         ))
     }
 
-    fn blocked_parts(&self) -> Vec<(RangeId, BlockedPart)> {
+    fn blocked_transactions(&self) -> Vec<(RangeId, BlockedTransaction)> {
         let Some(blocked) = self.blocked.get() else { return Vec::new() };
         let hosted = self.context.registry.hosted();
         let led = hosted.iter().filter(|(_, one)| one.replica.reader().has_parts() && one.leads());

@@ -10,11 +10,11 @@
 //!
 //! A keyspace is *in service* unless the cluster's metadata marks all of it as suspended. That
 //! metadata is stored in range 0, and `map` and `system_range` are this node's copies of it.
-//! `Hosted` is a replica on this node.
+//! `HostedReplica` is a replica on this node.
 
 use holdfast_health::awaits_restore;
 use holdfast_model::{KeyspaceKind, RangeId};
-use holdfast_replica::Hosted;
+use holdfast_replica::HostedReplica;
 use holdfast_wire::v1::SuspensionCause;
 
 use super::Health;
@@ -78,7 +78,7 @@ impl Health {
     }
 
     /// Returns why a range is suspended although its keyspace is in service.
-    pub(super) fn suspension(&self, hosted: &Hosted) -> Option<Suspension> {
+    pub(super) fn suspension(&self, hosted: &HostedReplica) -> Option<Suspension> {
         if !hosted.replica.reader().is_suspended() {
             return None;
         }

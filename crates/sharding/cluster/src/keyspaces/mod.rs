@@ -30,7 +30,7 @@ use std::time::Duration;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::limits::RANGES_PER_KEYSPACE_DEFAULT;
 use holdfast_model::{History, RequestLimits, Splits};
-use holdfast_placement::{ClusterView, homes};
+use holdfast_placement::{ClusterView, initial_nodes};
 use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::{Cluster, KeyspaceRecord};
 use holdfast_wire::v1;
@@ -99,7 +99,7 @@ impl Keyspaces {
     /// Rejects changes whose completion this node could not observe: while its disk hangs, its copy
     /// of range 0 does not advance. Another node can make them.
     fn check_disk_responds(&self) -> Result<(), ApiError> {
-        if self.context.registry.space().does_disk_hang {
+        if self.context.registry.disk_status().does_disk_hang {
             Err(ApiError::NotReady("this node's disk is not responding".into()))
         } else {
             Ok(())
@@ -273,8 +273,8 @@ impl Keyspaces {
     ) -> Result<Vec<v1::Range>, ApiError> {
         let ids = first_placement::next_ranges(keyspace, *next);
         let wanted: Vec<_> = ids.iter().map(|id| (*id, factor.max(1) as usize)).collect();
-        let homes = homes(view, &wanted);
-        if homes.len() < ids.len() {
+        let initial_nodes = initial_nodes(view, &wanted);
+        if initial_nodes.len() < ids.len() {
             let text = "no node can accept replicas: every node has node.weight 0, is draining, is \
                         unreachable or is out of disk space";
             return Err(ApiError::FailedPrecondition(text.into()));
@@ -284,7 +284,14 @@ impl Keyspaces {
         let mut keyspaces = keyspaces(&map);
         keyspaces.extend(ids.iter().map(|id| (*id, holdfast_model::KeyspaceId(keyspace.id))));
         let best_leaders = self.context.fitness.ranking().best_of_all();
-        Ok(first_placement::ranges_at(keyspace, &homes, &existing, &keyspaces, &best_leaders, next))
+        Ok(first_placement::ranges_at(
+            keyspace,
+            &initial_nodes,
+            &existing,
+            &keyspaces,
+            &best_leaders,
+            next,
+        ))
     }
 
     /// Plans the ranges of a keyspace in a cluster whose version does not let replicas move.
@@ -295,7 +302,7 @@ impl Keyspaces {
     ) -> Result<Vec<v1::Range>, ApiError> {
         let map = self.context.map.load();
         let nodes: Vec<v1::Node> = map.nodes.values().map(Into::into).collect();
-        let downtime = |node| self.context.transport.silence(node).unwrap_or_default();
+        let downtime = |node| self.context.transport.unreachable_for(node).unwrap_or_default();
         let nodes = first_placement::hosts(nodes, keyspace.replication_factor, downtime)?;
         let existing = leader_preferences(&map);
         let best_leaders = self.context.fitness.ranking().best_of_all();

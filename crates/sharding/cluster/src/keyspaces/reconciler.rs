@@ -35,7 +35,7 @@ use super::first_leader::LeaderlessKeyspaces;
 use super::ranges::{RangeCommands, kind_of};
 use super::replacement::ReplacementProblems;
 use crate::control::{ControlLoop, TaskPool, Trigger};
-use crate::own_node::Phase;
+use crate::own_node::NodePhase;
 use crate::shared::Context;
 use crate::shared::first_placement::{self, descriptors};
 use crate::system_range::layout::{self, Records, Versioned, forget_plan, has_published_leader};
@@ -380,7 +380,8 @@ impl ControlLoop for ReconcilerLoop {
     async fn step(&mut self) -> Trigger {
         let context = &self.reconciler.context;
         let leads = context.registry.hosted().get(&RangeId(0)).is_some_and(|h| h.leads());
-        if leads && context.own.phase() == Phase::Serving && context.own.recoveries().is_some() {
+        if leads && context.own.phase() == NodePhase::Serving && context.own.recoveries().is_some()
+        {
             self.start_tasks();
         } else {
             self.tasks = TaskPool::new();

@@ -14,7 +14,7 @@
 //! * `balance_leaders` is off, and it has no obstacle that the target lacks;
 //! * an operator has placed it by hand (*pinned* it), and no drain or fault forces it to move.
 //!
-//! `Hosted` is a replica on this node, and `Records` is this node's copy of the cluster's metadata.
+//! `HostedReplica` is a replica on this node, and `Records` is this node's copy of the cluster's metadata.
 //! `fitness` is its knowledge of the disks and connections of all nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use holdfast_model::{ClusterMap, NodeId, RangeId, Term};
-use holdfast_replica::Hosted;
+use holdfast_replica::HostedReplica;
 use holdfast_ring::{Placement, RingNode};
 
 use super::LeaderTransfers;
@@ -73,7 +73,8 @@ impl Balancer {
         self.targets.follow(LeaderRule::of(records), now);
         // `agreed` is the ranking that all nodes share, including those of older releases.
         self.targets.update(&self.context.map.load(), &ranking.agreed(), now);
-        let led: Vec<&Hosted> = hosted.values().map(Arc::as_ref).filter(|h| h.leads()).collect();
+        let led: Vec<&HostedReplica> =
+            hosted.values().map(Arc::as_ref).filter(|h| h.leads()).collect();
         self.note_tenures(&led, now);
         let misplaced = led.into_iter().filter_map(|h| Some((h, self.target(h, &ranking)?)));
         let misplaced: Vec<_> = misplaced.collect();
@@ -86,7 +87,7 @@ impl Balancer {
         let connected = self.context.fitness.reachable();
         // A transfer that an obstacle or preference calls for does not wait for a third node that
         // is down or behind.
-        let is_caught_up = |h: &Hosted, target: NodeId, is_preferred: bool| {
+        let is_caught_up = |h: &HostedReplica, target: NodeId, is_preferred: bool| {
             h.is_fully_replicated(&connected)
                 || is_preferred && !h.status(&connected).behind_node_ids.contains(&target.0)
         };
@@ -112,8 +113,8 @@ impl Balancer {
         self.context.cut_pause.transfer(ranges, join_all(attempts)).await;
     }
 
-    fn note_tenures(&mut self, led: &[&Hosted], now: Duration) {
-        let tenure = |hosted: &&Hosted| {
+    fn note_tenures(&mut self, led: &[&HostedReplica], now: Duration) {
+        let tenure = |hosted: &&HostedReplica| {
             let (range, term) = (hosted.group.range, hosted.replica.leader().term);
             let known = self.tenures.get(&range).filter(|(known, _)| *known == term);
             (range, known.copied().unwrap_or((term, now)))
@@ -123,7 +124,7 @@ impl Balancer {
 
     /// Returns the node that should lead a range that is led here, and whether this node has an
     /// obstacle, such as an operator's preference, that the target lacks.
-    fn target(&self, hosted: &Hosted, ranking: &LeaderRanking) -> Option<(NodeId, bool)> {
+    fn target(&self, hosted: &HostedReplica, ranking: &LeaderRanking) -> Option<(NodeId, bool)> {
         let own = self.context.own.id();
         let target = *self.targets.targets.get(&hosted.group.range).filter(|node| **node != own)?;
         let voters = all_voters(hosted);

@@ -3,7 +3,7 @@
 //! A leader that is slow, cannot write or cannot be reached stalls its range, whereas a follower
 //! with the same fault does not.
 //!
-//! A fault is an `Obstacle`, such as a full disk. `Hosted` is a replica on this node, and a range
+//! A fault is an `Obstacle`, such as a full disk. `HostedReplica` is a replica on this node, and a range
 //! is the shard that it replicates. The `ranking` orders the reachable nodes by their faults.
 //! `better_voters` returns the voters that lack a fault of this node, each with that fault, the
 //! best first. *Balancing* is the routine transfer of leaderships that evens out the load.
@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use holdfast_model::NodeId;
-use holdfast_replica::Hosted;
+use holdfast_replica::HostedReplica;
 
 use super::LeaderTransfers;
 use crate::shared::Context;
@@ -80,7 +80,7 @@ impl Evacuation {
     }
 
     /// Transfers the leadership to the first of the `better` voters that can accept it.
-    async fn evacuate_range(&self, hosted: &Hosted, better: Vec<(NodeId, Obstacle)>) {
+    async fn evacuate_range(&self, hosted: &HostedReplica, better: Vec<(NodeId, Obstacle)>) {
         let range = hosted.group.range;
         for (to, fault) in better {
             match self.transfers.transfer_to(range, to).await {

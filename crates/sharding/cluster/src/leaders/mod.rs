@@ -7,7 +7,7 @@
 //!
 //! # Terms
 //!
-//! * A *range* is a shard with its own Raft group, and `Hosted` is its replica on this node. The
+//! * A *range* is a shard with its own Raft group, and `HostedReplica` is its replica on this node. The
 //!   *cluster map* lists all ranges and their replicas.
 //! * An [`Obstacle`] is a reason why a node should rather not lead. It is either the operator's
 //!   wish, such as a drain (moving all replicas off it), or a *fault*, such as a full disk or a
@@ -36,7 +36,7 @@ use std::sync::Arc;
 use holdfast_env::lock::Mutex;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::{NodeId, RangeId, ReplicaId};
-use holdfast_replica::{Error, Hosted, MembershipInfo};
+use holdfast_replica::{Error, HostedReplica, MembershipInfo};
 
 use crate::shared::Context;
 use crate::shared::ranking::{LeaderRanking, Obstacle};
@@ -162,7 +162,7 @@ impl LeaderTransfers {
 
     /// Whether the members of a led range are changing, or are about to. Its leader then transfers
     /// the leadership if the change requires that, and the balancer would undo the transfer.
-    fn is_changing(&self, hosted: &Hosted) -> bool {
+    fn is_changing(&self, hosted: &HostedReplica) -> bool {
         is_changing(
             &self.context.system_range.peek(),
             hosted.group.range,
@@ -171,7 +171,7 @@ impl LeaderTransfers {
     }
 
     /// Whether a range that is led here can be transferred to a node with a better disk.
-    pub fn is_leaving_for_room(&self, range: RangeId) -> bool {
+    pub fn is_transferring_for_space(&self, range: RangeId) -> bool {
         let hosted = self.context.registry.hosted().get(&range).cloned();
         hosted.is_some_and(|hosted| {
             !self.better_voters(&hosted, &self.context.fitness.ranking()).is_empty()
@@ -179,13 +179,17 @@ impl LeaderTransfers {
     }
 
     /// Returns the nodes of the other voters, without those that the range is about to lose.
-    pub(crate) fn staying_voters(&self, hosted: &Hosted) -> BTreeSet<NodeId> {
+    pub(crate) fn staying_voters(&self, hosted: &HostedReplica) -> BTreeSet<NodeId> {
         let leaving = leaving(&self.context.system_range.peek(), hosted.group.range);
         staying(&hosted.replica.membership(), hosted.group.replica, &leaving)
     }
 
     /// Returns the voters that lack a fault of this node, each with that fault, the best first.
-    fn better_voters(&self, hosted: &Hosted, ranking: &LeaderRanking) -> Vec<(NodeId, Obstacle)> {
+    fn better_voters(
+        &self,
+        hosted: &HostedReplica,
+        ranking: &LeaderRanking,
+    ) -> Vec<(NodeId, Obstacle)> {
         let voters = all_voters(hosted);
         let own = ranking.obstacles(self.context.own.id(), &voters);
         let better = ranking.ranked(&voters).into_iter().filter_map(|(obstacles, node)| {
@@ -202,7 +206,7 @@ impl LeaderTransfers {
     /// If no node is requested (`to`) and every voter is suitable, the range chooses the most
     /// up-to-date one (`None`). A node that is worse than this one is tried only if all others are
     /// worse too.
-    fn successors(&self, hosted: &Hosted, to: Option<NodeId>) -> Vec<Option<NodeId>> {
+    fn successors(&self, hosted: &HostedReplica, to: Option<NodeId>) -> Vec<Option<NodeId>> {
         if to.is_some() {
             return vec![to];
         }

@@ -11,14 +11,14 @@
 //!
 //! An `Obstacle` is a reason why a node should not lead. In ascending order, these are: outside the
 //! preferred zone, avoided, draining, and faults such as a full disk. `fitness.ranking()` knows the
-//! obstacles of all nodes. `Hosted` is a replica on this node.
+//! obstacles of all nodes. `HostedReplica` is a replica on this node.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::{ClusterMap, NodeId, Term};
-use holdfast_replica::Hosted;
+use holdfast_replica::HostedReplica;
 use holdfast_runtime::Deadline;
 use holdfast_wire::v1::{LeaderPreferences, NodeLeadership, PreferLeadersRequest};
 
@@ -64,7 +64,7 @@ impl LeaderTransfers {
     }
 
     /// Pins a leadership of this node, or returns why that would not last.
-    pub(super) fn pin(&self, hosted: &Hosted) -> Result<(), String> {
+    pub(super) fn pin(&self, hosted: &HostedReplica) -> Result<(), String> {
         let own = self.context.own.id();
         let obstacle = self.context.fitness.ranking().obstacle(own, &all_voters(hosted));
         // An obstacle is a reason not to lead. A drain or a fault overrides a pin.
@@ -82,12 +82,12 @@ impl LeaderTransfers {
     }
 
     /// Whether the operator has transferred this leadership here.
-    pub(super) fn is_pinned(&self, hosted: &Hosted) -> bool {
+    pub(super) fn is_pinned(&self, hosted: &HostedReplica) -> bool {
         let pin = self.pins.lock().get(&hosted.group.range).copied();
         pin.is_some_and(|pin| hosted.leads() && pin == self.current_pin(hosted))
     }
 
-    fn current_pin(&self, hosted: &Hosted) -> Pin {
+    fn current_pin(&self, hosted: &HostedReplica) -> Pin {
         (
             hosted.replica.leader().term,
             revision_of(self.context.system_range.peek().leaders.as_ref()),

@@ -5,7 +5,7 @@
 //! the transfer, the new leader *pins* its leadership, so that the balancer, which spreads leaders
 //! over the nodes, does not undo it. A drain or a fault of the node overrides the pin.
 //!
-//! A *range* is a shard, and `Hosted` is its replica on this node. In the `context`, `own` is this
+//! A *range* is a shard, and `HostedReplica` is its replica on this node. In the `context`, `own` is this
 //! node's identity, `registry` lists its replicas, and `map` is its cached list of all ranges and
 //! their leaders.
 //!
@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use holdfast_gateway::api::ApiError;
 use holdfast_model::{NodeId, RangeId};
-use holdfast_replica::{Error, Hosted, LeaderInfo, ReadError, ReadLevel, ReadRequest, Role};
+use holdfast_replica::{Error, HostedReplica, LeaderInfo, ReadError, ReadLevel, ReadRequest, Role};
 use holdfast_runtime::{Deadline, sleep};
 use holdfast_wire::peer::v1 as wire;
 use holdfast_wire::v1::{ErrorInfo, TransferLeaderResponse};
@@ -232,7 +232,7 @@ fn leaderless(range: RangeId) -> ApiError {
 
 /// Confirms with a quorum that a replica leads. A partitioned leader does not know that it was
 /// deposed.
-async fn confirm(hosted: &Hosted) -> Result<(), TransferError> {
+async fn confirm(hosted: &HostedReplica) -> Result<(), TransferError> {
     let request = ReadRequest::new(ReadLevel::Linearizable, Deadline::after(CONFIRM_TIMEOUT));
     let before = hosted.replica.leader();
     let read = hosted.replica.read(&request).await.map(drop);

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, FutureExt, ready};
 use holdfast_env::lock::Mutex;
 use holdfast_model::{ClusterId, NodeId, RangeId, ReplicaId, StoreId};
-use holdfast_replica::{GroupId, Hosted};
+use holdfast_replica::{GroupId, HostedReplica};
 use holdfast_wire::peer::v1 as wire;
 use holdfast_wire::system::v1::{
     FoundingPlan as BootstrapPlan, KnownNode, RemovedReplica, ReplicaDescriptor,
@@ -21,8 +21,8 @@ use holdfast_wire::system::v1::{
 use holdfast_wire::v1::{MapResponse, Node};
 
 use crate::deps::{
-    Digests, Loads, LocalReplicas, NodeFiles, OtherNodes, PendingResponse, RangeLoad,
-    RecoveringReplicas, Slots, Space,
+    DigestStream, DiskStatus, LoadMonitor, LocalReplicas, NodeFiles, PeerTransport,
+    PendingResponse, RangeLoad, RecoveringReplicas, SnapshotSlots,
 };
 
 /// The cluster of the other nodes.
@@ -73,12 +73,12 @@ impl NodeFiles for Files {
         Ok(())
     }
 
-    fn founding(&self) -> Result<Option<BootstrapPlan>, String> {
+    fn load_bootstrap_plan(&self) -> Result<Option<BootstrapPlan>, String> {
         Ok(None)
     }
 
     /// Logs that the node has switched to this cluster version, which selects the data formats.
-    fn raise(&self, version: u32) -> Result<(), String> {
+    fn raise_version(&self, version: u32) -> Result<(), String> {
         self.writes.lock().push(format!("version {version}"));
         Ok(())
     }
@@ -95,8 +95,8 @@ impl NodeFiles for Files {
         is_newcomer() -> Result<bool, String>;
         known_nodes() -> Vec<KnownNode>;
         store_recovery(wire::RecoveryRecord) -> Result<(), String>;
-        begin_founding(&BootstrapPlan) -> Result<(), String>;
-        end_founding() -> Result<(), String>;
+        save_bootstrap_plan(&BootstrapPlan) -> Result<(), String>;
+        delete_bootstrap_plan() -> Result<(), String>;
     }
 }
 
@@ -114,7 +114,7 @@ pub(super) struct Network {
     pub(super) space_levels: Mutex<BTreeMap<NodeId, wire::Room>>,
 }
 
-impl OtherNodes for Network {
+impl PeerTransport for Network {
     fn set_nodes(&self, nodes: &BTreeMap<NodeId, String>) {
         *self.nodes.lock() = nodes.keys().copied().collect();
     }
@@ -148,7 +148,7 @@ impl OtherNodes for Network {
         self.space_levels.lock().keys().copied().collect()
     }
 
-    fn room(&self, node: NodeId) -> wire::Room {
+    fn space_level(&self, node: NodeId) -> wire::Room {
         self.space_levels.lock()[&node]
     }
 
@@ -162,12 +162,12 @@ impl OtherNodes for Network {
 
     fn note_address(&self, _: NodeId, _: &str) {}
 
-    fn reach(&self) -> crate::Reach {
+    fn reach(&self) -> crate::Reachability {
         let reported = self.connected().into_iter().map(|node| (node, None)).collect();
-        crate::Reach { reported, ..crate::Reach::default() }
+        crate::Reachability { reported, ..crate::Reachability::default() }
     }
 
-    fn maps(&self) -> Vec<(u64, String)> {
+    fn map_revisions(&self) -> Vec<(u64, String)> {
         Vec::new()
     }
 
@@ -194,21 +194,21 @@ impl OtherNodes for Network {
     never_called! {
         is_connected(NodeId) -> bool;
         is_away(NodeId) -> bool;
-        silence(NodeId) -> Option<Duration>;
+        unreachable_for(NodeId) -> Option<Duration>;
         unheard_for(NodeId) -> Duration;
         recover(&str, wire::RecoverRequest) -> PendingResponse<wire::RecoverResponse>;
         connected_for(NodeId) -> Option<Duration>;
-        free_slots() -> Slots;
+        free_slots() -> SnapshotSlots;
         can_lead_more(NodeId) -> BoxFuture<'_, bool>;
         is_reached() -> bool;
         sizes() -> BTreeMap<RangeId, wire::RangeSize>;
         publish_sizes(Vec<wire::RangeSize>);
-        found(&str, wire::FoundRequest) -> PendingResponse<wire::FoundResponse>;
+        bootstrap(&str, wire::FoundRequest) -> PendingResponse<wire::FoundResponse>;
         report(NodeId, wire::ReportRequest) -> PendingResponse<wire::NodeReport>;
         status(NodeId, wire::ReportRequest) -> PendingResponse<holdfast_wire::v1::StatusResponse>;
         cut_step(NodeId, wire::CutStepRequest) -> PendingResponse<wire::CutStepResponse>;
-        end_reports();
-        digest(NodeId, wire::DigestRequest) -> Result<Digests, String>;
+        close_report_connections();
+        digest(NodeId, wire::DigestRequest) -> Result<DigestStream, String>;
         create_replicas(NodeId, wire::CreateReplicaRequest) -> PendingResponse<()>;
         transfer_leadership(NodeId, wire::TransferLeadershipRequest)
             -> PendingResponse<wire::TransferLeadershipResponse>;
@@ -222,7 +222,7 @@ pub(super) struct NoReplicas {
     pub(super) do_flushes_fail: bool,
 }
 
-impl Loads for NoReplicas {
+impl LoadMonitor for NoReplicas {
     fn traffic(&self, _: NodeId) -> Option<holdfast_placement::Traffic> {
         None
     }
@@ -242,20 +242,20 @@ impl LocalReplicas for NoReplicas {
         ready(Ok(())).boxed()
     }
 
-    fn space(&self) -> Space {
-        Space { do_flushes_fail: self.do_flushes_fail, ..Space::default() }
+    fn disk_status(&self) -> DiskStatus {
+        DiskStatus { do_flushes_fail: self.do_flushes_fail, ..DiskStatus::default() }
     }
 
-    fn room(&self) -> wire::Room {
+    fn space_level(&self) -> wire::Room {
         wire::Room::Unspecified
     }
 
     never_called! {
-        hosted() -> Arc<BTreeMap<RangeId, Arc<Hosted>>>;
+        hosted() -> Arc<BTreeMap<RangeId, Arc<HostedReplica>>>;
         not_running() -> BTreeMap<GroupId, String>;
         retired() -> Vec<GroupId>;
         unreadable() -> BTreeMap<GroupId, String>;
-        logged() -> Vec<GroupId>;
+        replicas_with_log() -> Vec<GroupId>;
         begin_creation() -> Box<dyn Send + Sync>;
         destroy(GroupId) -> BoxFuture<'_, Result<(), String>>;
         highest_removed(RangeId) -> Option<ReplicaId>;

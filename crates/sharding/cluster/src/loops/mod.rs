@@ -32,7 +32,7 @@ use holdfast_wire::v1::Node;
 
 use crate::bootstrap::Joiner;
 use crate::deps::{CheckOptions, SystemDeps};
-use crate::own_node::Phase;
+use crate::own_node::NodePhase;
 use crate::system::System;
 use crate::system_range::map_discovery::MapDiscovery;
 use crate::system_range::map_file::MapSaver;
@@ -70,7 +70,7 @@ fn started_with(files: Arc<Files>, network: Arc<Network>, local: Arc<NoReplicas>
         auth_staleness_max: None,
         certificates: Arc::new(Vec::new),
     });
-    system.own.set_phase(Phase::Serving);
+    system.own.set_phase(NodePhase::Serving);
     system
 }
 
@@ -79,7 +79,7 @@ async fn an_empty_node_asks_its_seeds_in_turn_until_one_admits_it() {
     let files = Arc::new(Files::default());
     let network = Arc::new(Network::default());
     let system = started(files.clone(), network.clone());
-    assert_eq!(system.own.phase(), Phase::Empty);
+    assert_eq!(system.own.phase(), NodePhase::Empty);
 
     let tasks = Tasks::new();
     let joining = system
@@ -94,7 +94,7 @@ async fn an_empty_node_asks_its_seeds_in_turn_until_one_admits_it() {
     assert_eq!(*files.writes.lock(), ["version 3", "map 9", "node 4"]);
     assert_eq!(*files.membership.lock(), Some((CLUSTER, NodeId(4))));
     assert_eq!(*network.nodes.lock(), [1, 2, 4].map(NodeId));
-    assert_eq!(system.own.phase(), Phase::Serving);
+    assert_eq!(system.own.phase(), NodePhase::Serving);
 }
 
 #[tokio::test(start_paused = true)]

@@ -12,9 +12,9 @@ use futures_util::future::{BoxFuture, ready};
 use futures_util::{FutureExt, StreamExt, stream};
 use holdfast_env::lock::Mutex;
 use holdfast_gateway::api::{
-    ApiError, ApiResponse, BatchGet, BatchWrite, Call, DeletePrefix, Deleted, EtcdRead, Get,
-    GetResult, Header, History, ItemFound, ItemWritten, Items, Kv, Point, RangeRequest, Reply,
-    Scan, ScanPage, Watch, WatchItem, Write,
+    ApiError, ApiFuture, ApiResponse, ApiStream, BatchGet, BatchWrite, CallContext, DeletePrefix,
+    Deleted, EtcdRead, Get, GetResult, Header, History, HistoryPoint, ItemFound, ItemWritten, Kv,
+    RangeRequest, Scan, ScanPage, Watch, WatchItem, Write,
 };
 use holdfast_kv as kv;
 use holdfast_kv::command::{Compare, CompareTarget, Comparison, TxnOperation, TxnStep};
@@ -190,24 +190,32 @@ impl RangeZero {
 /// Implements methods of [`Kv`] that the code under test must not call.
 macro_rules! never_called {
     ($($name:ident($request:ty) -> $value:ty;)*) => {
-        $(fn $name<'a>(&'a self, _: &'a Call, _: $request) -> Reply<'a, ApiResponse<$value>> {
+        $(fn $name<'a>(&'a self, _: &'a CallContext, _: $request) -> ApiFuture<'a, ApiResponse<$value>> {
             unreachable!("{} is not called", stringify!($name))
         })*
     };
 }
 
 impl Kv for RangeZero {
-    fn get<'a>(&'a self, _: &'a Call, request: Get) -> Reply<'a, ApiResponse<GetResult>> {
+    fn get<'a>(
+        &'a self,
+        _: &'a CallContext,
+        request: Get,
+    ) -> ApiFuture<'a, ApiResponse<GetResult>> {
         let entry = self.entries.lock().get(&request.key).cloned().map(|one| self.counted(one));
         let value = GetResult { entry, now_ms: 0, staleness: None, held: None };
         ready(Ok(ApiResponse { header: Header::default(), value })).boxed()
     }
 
-    fn write<'a>(&'a self, _: &'a Call, request: Write) -> Reply<'a, ApiResponse<Outcome>> {
+    fn write<'a>(
+        &'a self,
+        _: &'a CallContext,
+        request: Write,
+    ) -> ApiFuture<'a, ApiResponse<Outcome>> {
         self.transact(request).boxed()
     }
 
-    fn scan(&self, _: &Call, request: Scan) -> Items<ScanPage> {
+    fn scan(&self, _: &CallContext, request: Scan) -> ApiStream<ScanPage> {
         let limit = if request.limit == 0 { usize::MAX } else { request.limit as usize };
         let all = self.entries.lock();
         let found = all.values().filter(|entry| entry.key.starts_with(&request.prefix));
@@ -220,7 +228,10 @@ impl Kv for RangeZero {
             entries: entries.collect(),
             prefixes: Vec::new(),
             resume_token: Bytes::new(),
-            points: vec![(RangeId(0), Point { revision: Revision(self.revision()), clock_ms: 0 })],
+            points: vec![(
+                RangeId(0),
+                HistoryPoint { revision: Revision(self.revision()), clock_ms: 0 },
+            )],
             now_ms: Vec::new(),
             staleness: None,
             watch_token: Bytes::new(),
@@ -229,7 +240,7 @@ impl Kv for RangeZero {
         stream::iter([Ok(page)]).boxed()
     }
 
-    fn watch(&self, _: &Call, request: Watch) -> Items<WatchItem> {
+    fn watch(&self, _: &CallContext, request: Watch) -> ApiStream<WatchItem> {
         let first = (self.log.subscribe(), request.from.0 as usize - 1);
         let next = |(mut log, place): (watch::Receiver<Vec<RevisionEvents>>, usize)| async move {
             let revisions = vec![log.wait_for(|log| log.len() > place).await.ok()?[place].clone()];
@@ -241,9 +252,9 @@ impl Kv for RangeZero {
 
     fn command_range<'a>(
         &'a self,
-        _: &'a Call,
+        _: &'a CallContext,
         request: RangeRequest,
-    ) -> Reply<'a, ApiResponse<Outcome>> {
+    ) -> ApiFuture<'a, ApiResponse<Outcome>> {
         let applied = self.take_write().and_then(|()| self.others.lock().apply(request));
         ready(applied.map(|value| ApiResponse { header: Header::default(), value })).boxed()
     }

@@ -5,7 +5,7 @@
 //!
 //! `RangeZero` is an in-memory range 0, the cluster's metadata. `start_node(common)` starts a node
 //! (a `System`) that has seen all nodes reach version `common`. After `writes_left` transactions,
-//! all further ones fail. `Drawn` has the inputs of a change that come from outside it, such as
+//! all further ones fail. `ChangeInputs` has the inputs of a change that come from outside it, such as
 //! random keys and the time.
 
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use holdfast_env::sim::SimEntropy;
 use holdfast_gateway::api::ApiError;
-use holdfast_gateway::roles::{Drawn, NewKey, apply};
+use holdfast_gateway::roles::{ChangeInputs, NewKey, apply};
 use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::{AuthRecord, AuthUser};
 use holdfast_wire::v1::change_users_request::Change;
@@ -60,7 +60,7 @@ fn upgraded(count: usize) -> Arc<RangeZero> {
 }
 
 fn edit(record: &mut AuthRecord, change: &Change) -> Result<(), ApiError> {
-    let drawn = Drawn {
+    let drawn = ChangeInputs {
         token_key: vec![2; 32].into(),
         password_hash: vec![b'p'; 60].into(),
         key: NewKey::draw(&SimEntropy::new(record.revision)),

@@ -93,7 +93,7 @@ mod tests {
     }
 
     fn cancel(cancelled: &mut CancelledMoves, range: u64, cause: Cause) {
-        let reason = Reason::NoRoom(NodeId(4));
+        let reason = Reason::NoSpace(NodeId(4));
         let decision = Decision::Withdraw { range: RangeId(range), reason };
         cancelled.note(&moving(range, cause, 5), &decision, NOW);
     }

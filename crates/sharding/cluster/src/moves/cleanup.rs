@@ -29,7 +29,7 @@ use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 use holdfast_env::defect;
 use holdfast_gateway::api::ApiError;
-use holdfast_placement::{Membership, Verdict, destroy};
+use holdfast_placement::{DestroyVerdict, Membership, destroy};
 use holdfast_replica::GroupId;
 use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::ReplicaRecord;
@@ -69,7 +69,7 @@ impl ReplicaCleanup {
         // `defect!` is a seeded bug that only tests enable: a missing record counts as evidence.
         if defect!(REPLICA_DELETED_ON_NEGATIVE_EVIDENCE) {
             // All replicas that have a log on this node.
-            let groups = self.context.registry.logged();
+            let groups = self.context.registry.replicas_with_log();
             for group in groups.iter().filter(|g| !records.replicas.contains_key(&g.replica)) {
                 // The result does not matter: the next pass comes soon.
                 let _ = self.context.registry.destroy(*group).await;
@@ -86,8 +86,8 @@ impl ReplicaCleanup {
         let mut to_destroy = Vec::new();
         for (group, judged) in read {
             match judged {
-                Ok((Verdict::Destroy, revision)) => to_destroy.push((group, revision)),
-                Ok((Verdict::Alarm, _)) if contradictions.insert(group) => tracing::error!(
+                Ok((DestroyVerdict::Destroy, revision)) => to_destroy.push((group, revision)),
+                Ok((DestroyVerdict::Alarm, _)) if contradictions.insert(group) => tracing::error!(
                     range = %group.range,
                     replica = %group.replica,
                     "the system range lists the replica as removed, but it is still a member of \
@@ -108,7 +108,7 @@ impl ReplicaCleanup {
 
     /// Reads the evidence of a replica's removal from range 0 itself. Returns the verdict, and the
     /// revision of the record.
-    async fn judge(&self, group: GroupId) -> Result<(Verdict, u64), ApiError> {
+    async fn judge(&self, group: GroupId) -> Result<(DestroyVerdict, u64), ApiError> {
         let deadline = Deadline::after(ACCESS_TIMEOUT);
         let entry = self
             .context
@@ -116,10 +116,10 @@ impl ReplicaCleanup {
             .store()?
             .get(layout::replica_key(group.replica), deadline)
             .await?;
-        let Some(entry) = entry else { return Ok((Verdict::Keep, 0)) };
+        let Some(entry) = entry else { return Ok((DestroyVerdict::Keep, 0)) };
         let record = convert::replica(&decode::<ReplicaRecord>(&entry.value)?);
         if record.range != group.range {
-            return Ok((Verdict::Keep, 0));
+            return Ok((DestroyVerdict::Keep, 0));
         }
         let committed = committed(&*self.context.registry, group);
         let verdict = destroy(self.context.own.id(), group.replica, &record, committed.as_ref());
@@ -204,12 +204,12 @@ mod tests {
     use futures_util::future::{BoxFuture, ready};
     use holdfast_env::lock::Mutex;
     use holdfast_model::{RangeId, ReplicaId};
-    use holdfast_replica::Hosted;
+    use holdfast_replica::HostedReplica;
     use holdfast_wire::peer::v1::Room;
     use holdfast_wire::system::v1::ReplicaDescriptor;
 
     use super::*;
-    use crate::deps::Space;
+    use crate::deps::DiskStatus;
 
     /// Replicas that can be destroyed and noted, the latter only if the disk has space.
     #[derive(Default)]
@@ -219,7 +219,7 @@ mod tests {
     }
 
     impl LocalReplicas for Shelf {
-        fn hosted(&self) -> Arc<BTreeMap<RangeId, Arc<Hosted>>> {
+        fn hosted(&self) -> Arc<BTreeMap<RangeId, Arc<HostedReplica>>> {
             Arc::default()
         }
 
@@ -235,7 +235,7 @@ mod tests {
             BTreeMap::new()
         }
 
-        fn logged(&self) -> Vec<GroupId> {
+        fn replicas_with_log(&self) -> Vec<GroupId> {
             Vec::new()
         }
 
@@ -261,12 +261,12 @@ mod tests {
             Box::pin(ready(noted))
         }
 
-        fn room(&self) -> Room {
+        fn space_level(&self) -> Room {
             Room::Unspecified
         }
 
-        fn space(&self) -> Space {
-            Space::default()
+        fn disk_status(&self) -> DiskStatus {
+            DiskStatus::default()
         }
 
         fn journal_bytes(&self) -> (u64, u64) {

@@ -10,7 +10,7 @@
 //! comparing the range's Raft membership with its *records* in range 0 (`RangeRecords`): the move,
 //! and the node and state of each replica. So a step that fails is simply chosen again.
 //!
-//! This module executes the step on a [`LocalRange`], a range that is led here. The steps `Rest`
+//! This module executes the step on a [`LocalRange`], a range that is led here. The steps `Idle`
 //! (nothing to do) and `Wait` (blocked for now) change nothing.
 
 use std::collections::BTreeMap;
@@ -20,13 +20,13 @@ use std::time::Duration;
 use holdfast_gateway::api::ApiError;
 use holdfast_kv::LogPosition;
 use holdfast_model::{LogIndex, RangeId, ReplicaId};
-use holdfast_placement::{Leading, Membership, MoveStep, Peer, RangeRecords, step};
-use holdfast_replica::Hosted;
+use holdfast_placement::{Membership, MoveInputs, MoveStep, Peer, RangeRecords, step};
+use holdfast_replica::HostedReplica;
 
 use super::local_range::{LocalRange, MoveCache};
 use super::waits::MoveWaitReasons;
 use crate::control::{ControlLoop, TICK, TaskPool, Trigger};
-use crate::own_node::Phase;
+use crate::own_node::NodePhase;
 use crate::shared::Context;
 use crate::shared::rounds::progress;
 use crate::system_range::layout;
@@ -60,7 +60,7 @@ impl LeaderView {
     /// Chooses the next step. `present` has the range's current records, read from range 0 itself,
     /// once a first call has asked for them with [`MoveStep::Read`].
     fn next(&self, present: Option<&RangeRecords>) -> MoveStep {
-        step(&Leading {
+        step(&MoveInputs {
             replica: self.replica,
             membership: &self.membership,
             is_committed: self.is_committed,
@@ -89,7 +89,7 @@ async fn advance(range: &LocalRange) -> Result<Option<MoveStep>, ApiError> {
         }
         next => next,
     };
-    if !matches!(next, MoveStep::Rest | MoveStep::Wait(_) | MoveStep::Read) {
+    if !matches!(next, MoveStep::Idle | MoveStep::Wait(_) | MoveStep::Read) {
         holdfast_runtime::stall_point("mover takes a step").await;
     }
     let replica = &range.hosted.replica;
@@ -97,7 +97,7 @@ async fn advance(range: &LocalRange) -> Result<Option<MoveStep>, ApiError> {
     let at = view.position;
     let refused = |error: holdfast_replica::Error| ApiError::FailedPrecondition(error.to_string());
     match next.clone() {
-        MoveStep::Rest | MoveStep::Wait(_) | MoveStep::Read => Ok(()),
+        MoveStep::Idle | MoveStep::Wait(_) | MoveStep::Read => Ok(()),
         // Ends a joint consensus, so that only the new voters remain.
         MoveStep::Finish(_) => replica.finish_joint(at).await.map_err(refused),
         // A *fence* proposes the same voters again. That gives the membership a new log position,
@@ -111,18 +111,18 @@ async fn advance(range: &LocalRange) -> Result<Option<MoveStep>, ApiError> {
         MoveStep::RemoveLearner(learner) => {
             replica.remove_learner(learner, at).await.map_err(refused)
         }
-        MoveStep::HandOver(to) => range.transfer_leadership(to).await,
+        MoveStep::TransferLeadership(to) => range.transfer_leadership(to).await,
         // Creates empty replicas on their nodes, to be added as learners.
         MoveStep::Create(replicas) => range.create(replicas).await,
         // Records in range 0 that the replica was removed, so that its node destroys it.
-        MoveStep::Condemn(replica) => range.mark_removed(replica, at.index).await,
+        MoveStep::MarkRemoved(replica) => range.mark_removed(replica, at.index).await,
         MoveStep::EndMove => range.end_move().await,
     }?;
     // `sometimes!` records that a simulation has reached a rare state.
     match next {
         MoveStep::ChangeVoters(_) => holdfast_env::sometimes!(VOTERS_CHANGED),
         MoveStep::Finish(_) => holdfast_env::sometimes!(JOINT_FINISHED_BY_ANOTHER),
-        MoveStep::HandOver(_) => holdfast_env::sometimes!(LEADER_LEFT),
+        MoveStep::TransferLeadership(_) => holdfast_env::sometimes!(LEADER_LEFT),
         _ => {}
     }
     Ok(Some(next))
@@ -190,15 +190,16 @@ impl MoveExecutor {
 
     /// Returns the ranges that are led here; none while replicas cannot move. A leader whose data
     /// has diverged is about to transfer its leadership, and must not add a replica before that.
-    fn movable(&self, records: &layout::Records) -> BTreeMap<RangeId, Arc<Hosted>> {
-        let is_serving =
-            self.context.own.phase() == Phase::Serving && self.context.own.recoveries().is_some();
+    fn movable(&self, records: &layout::Records) -> BTreeMap<RangeId, Arc<HostedReplica>> {
+        let is_serving = self.context.own.phase() == NodePhase::Serving
+            && self.context.own.recoveries().is_some();
         if !is_serving || !records.allows_moves() {
             return BTreeMap::new();
         }
         let hosted = self.context.registry.hosted();
-        let is_trusted =
-            |hosted: &Hosted| records.distrusted(hosted.group.range) != Some(hosted.group.replica);
+        let is_trusted = |hosted: &HostedReplica| {
+            records.distrusted(hosted.group.range) != Some(hosted.group.replica)
+        };
         let leading = hosted.iter().filter(|(_, hosted)| hosted.leads() && is_trusted(hosted));
         leading.map(|(range, hosted)| (*range, hosted.clone())).collect()
     }
@@ -236,5 +237,5 @@ async fn run_step(mut range: LocalRange) -> bool {
     if stepped.is_err() {
         holdfast_runtime::sleep(RETRY).await;
     }
-    matches!(stepped, Ok(Some(MoveStep::Rest))) && !was_held_up
+    matches!(stepped, Ok(Some(MoveStep::Idle))) && !was_held_up
 }

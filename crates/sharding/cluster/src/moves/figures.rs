@@ -118,7 +118,7 @@ impl MoveStatus {
 
     /// Returns the statistics of moves. Cost: a pass over all replicas here and the planned moves
     /// of their ranges.
-    pub fn move_figures(&self) -> MoveStats {
+    pub fn move_stats(&self) -> MoveStats {
         let records = self.context.system_range.load();
         let hosted = self.context.registry.hosted();
         // `waits.moving()` says why the moves of the ranges led here wait, and `waits.planned()`
@@ -127,7 +127,7 @@ impl MoveStatus {
         let waiting = self.waits.moving();
         let mut figures = MoveStats {
             waiting: stuck(&records, &self.waits.planned()),
-            unrecorded: unrecorded(&records, &self.context.registry.logged()),
+            unrecorded: unrecorded(&records, &self.context.registry.replicas_with_log()),
             ..MoveStats::default()
         };
         for (range, _) in hosted.iter().filter(|(_, hosted)| hosted.leads()) {
@@ -202,7 +202,7 @@ mod tests {
         let mut records = Records::default();
         records.moves.insert(RangeId(1), Versioned { value: MoveRecord::default(), revision: 1 });
         let few = Reason::TooFewNodes { replicas: 3, nodes: 2 };
-        let reasons = [Reason::NoRoomAnywhere, Reason::NoRoomAnywhere, Reason::Queued, few];
+        let reasons = [Reason::NoSpaceAnywhere, Reason::NoSpaceAnywhere, Reason::Queued, few];
         let reasons = (1..).map(RangeId).zip(reasons).collect();
         assert_eq!(stuck(&records, &reasons), 1, "the move of range 1 is counted elsewhere");
     }

@@ -29,7 +29,7 @@ use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
 use holdfast_placement::{
     Membership, MoveStep, Peer, RangeRecords, Reason, ReplicaRecord, disk_space_needed,
 };
-use holdfast_replica::{Hosted, Role};
+use holdfast_replica::{HostedReplica, Role};
 use holdfast_runtime::Deadline;
 use holdfast_wire::peer::v1::{CreateReplicaRequest, NodeReport};
 use holdfast_wire::system::v1::{RangeRecord, ReplicaDescriptor};
@@ -170,7 +170,7 @@ impl CommitHistory {
 /// A range that is led here, for one step.
 pub(super) struct LocalRange {
     context: Arc<Context>,
-    pub(super) hosted: Arc<Hosted>,
+    pub(super) hosted: Arc<HostedReplica>,
     /// This node's copy of range 0.
     known: Arc<layout::Records>,
     /// The records of this range in that copy.
@@ -187,7 +187,7 @@ pub(super) struct LocalRange {
 impl LocalRange {
     pub(super) fn new(
         context: &Arc<Context>,
-        hosted: Arc<Hosted>,
+        hosted: Arc<HostedReplica>,
         known: Arc<layout::Records>,
         copy: RangeRecords,
         cache: Arc<MoveCache>,
@@ -206,7 +206,7 @@ impl LocalRange {
     /// Remembers why the range waits, or that it has nothing to do, and logs a problem that is new.
     pub(super) fn remember(&self, stepped: &Result<Option<MoveStep>, ApiError>) {
         match stepped {
-            Ok(None | Some(MoveStep::Rest)) => self.cache.pause(self.copy.clone(), self.progress),
+            Ok(None | Some(MoveStep::Idle)) => self.cache.pause(self.copy.clone(), self.progress),
             _ => *self.cache.pause.lock() = None,
         }
         let reason = match stepped {
@@ -256,7 +256,7 @@ impl LocalRange {
             Some(None) => Peer { connected_for: None, ..peer },
             Some(Some(report)) => Peer {
                 has_slot: report.free_incoming > 0,
-                has_room: has_disk_space(report.room_bytes, self.hosted.stored_bytes()),
+                has_disk_space: has_disk_space(report.room_bytes, self.hosted.stored_bytes()),
                 ..peer
             },
         }

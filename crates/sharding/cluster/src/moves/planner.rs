@@ -20,14 +20,16 @@ use std::time::Duration;
 
 use holdfast_gateway::api::ApiError;
 use holdfast_model::{NodeId, RangeId};
-use holdfast_placement::{ClusterView, Decision, Drift, NodeState, Plan, plan_moves};
+use holdfast_placement::{
+    ClusterView, Decision, NodeState, Plan, TrafficChangeDetector, plan_moves,
+};
 use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::{NodeRecord, node_record};
 
 use super::waits::MoveWaitReasons;
 use super::{superseded, traffic};
 use crate::control::{ControlLoop, Trigger};
-use crate::own_node::Phase;
+use crate::own_node::NodePhase;
 use crate::shared::Context;
 use crate::shared::cluster_view::{NodeReports, RangeSizes, cluster_view};
 use crate::shared::succession;
@@ -55,7 +57,7 @@ struct PlannerState {
     sizes: RangeSizes,
     /// Decides when the request rates of the ranges, which range 0 records for balancing, must be
     /// replaced with new measurements.
-    drift: Drift,
+    drift: TrafficChangeDetector,
     /// The input of the last plan, if nothing was left to do or to wait for.
     settled: Option<(Arc<Records>, NodeReports)>,
 }
@@ -112,7 +114,7 @@ impl MovePlanner {
     /// Whether this node leads range 0, as far as it knows, and no recovery is in progress.
     fn is_planner(&self) -> bool {
         let hosted = self.context.registry.hosted();
-        self.context.own.phase() == Phase::Serving
+        self.context.own.phase() == NodePhase::Serving
             // `recoveries()` is `None` during a recovery from a lost majority.
             && self.context.own.recoveries().is_some()
             && hosted.get(&RangeId(0)).is_some_and(|h| h.leads())
@@ -178,7 +180,7 @@ impl MovePlanner {
             .await
         {
             Ok(true) => {
-                planner_state.drift = Drift::default();
+                planner_state.drift = TrafficChangeDetector::default();
                 tracing::info!("recorded changed request rates for balancing");
             }
             outcome => tracing::debug!(?outcome, "request rates are not recorded now"),
@@ -244,7 +246,7 @@ impl ControlLoop for MovePlanner {
             self.planner_state = planner_state;
         } else {
             self.waits.set_planned(BTreeMap::new(), 0);
-            self.context.transport.end_reports();
+            self.context.transport.close_report_connections();
         }
         Trigger::Tick(ROUND)
     }
@@ -398,8 +400,11 @@ mod tests {
     #[test]
     fn a_new_planner_counts_no_silence_from_before_its_time() {
         let mut planner_state = PlannerState::default();
-        let mut downtime = |second, silent_for| {
-            planner_state.node_reports.downtimes.insert(NodeId(4), Duration::from_secs(silent_for));
+        let mut downtime = |second, unreachable_for| {
+            planner_state
+                .node_reports
+                .downtimes
+                .insert(NodeId(4), Duration::from_secs(unreachable_for));
             planner_state.time_as_planner(Duration::from_secs(second));
             planner_state.node_reports.downtimes[&NodeId(4)].as_secs()
         };

@@ -1,12 +1,12 @@
 //! Keeps the request rates that are recorded in the system range (range 0) close to those that the
 //! nodes report.
 //!
-//! Balancing uses the recorded rates, because measured ones are noisy. [`Drift`] decides when the
+//! Balancing uses the recorded rates, because measured ones are noisy. [`TrafficChangeDetector`] decides when the
 //! record has been off for long enough to be replaced.
 
 use std::time::Duration;
 
-use holdfast_placement::Drift;
+use holdfast_placement::TrafficChangeDetector;
 
 use crate::shared::cluster_view::NodeReports;
 use crate::system_range::convert;
@@ -21,7 +21,7 @@ use crate::system_range::transaction::{Transaction, revision_of};
 pub(super) fn next_record(
     records: &Records,
     node_reports: &NodeReports,
-    drift: &mut Drift,
+    drift: &mut TrafficChangeDetector,
     now: Duration,
 ) -> Option<Transaction> {
     let reachable =

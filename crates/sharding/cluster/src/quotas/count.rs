@@ -2,7 +2,7 @@
 //!
 //! A replica keeps this size up to date as it applies entries, but needs an initial value. For
 //! example, an operator sets a quota on a keyspace that already has a million keys. This background
-//! loop then scans each local replica (`Hosted`) of its *ranges* (shards), one after another. It
+//! loop then scans each local replica (`HostedReplica`) of its *ranges* (shards), one after another. It
 //! skips long values, and reads at the rate that also limits consistency checks (`checks`). The two
 //! halves of a range that may split are counted separately, so that both know their size
 //! afterwards.
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_kv::LiveCount;
-use holdfast_replica::Hosted;
+use holdfast_replica::HostedReplica;
 use holdfast_runtime::Deadline;
 use holdfast_wire::peer::v1::Room;
 
@@ -43,16 +43,16 @@ impl LiveDataCounter {
 
     /// Returns the replicas that have to begin or to end counting, and whether each has a quota.
     /// Those whose size is unknown come before those that are only counted to prepare for a split.
-    fn replicas_to_recount(&self) -> Vec<(Arc<Hosted>, bool)> {
+    fn replicas_to_recount(&self) -> Vec<(Arc<HostedReplica>, bool)> {
         let map = self.context.map.load();
-        let if_wrong = |hosted: &Arc<Hosted>| {
+        let if_wrong = |hosted: &Arc<HostedReplica>| {
             // Whether a keyspace has a quota is not known before it is in the map.
             let has_quota = map.keyspace_with_id(hosted.range.keyspace)?.has_quota();
             let reader = hosted.replica.reader();
-            // `lacks_count`: the exact size is unknown, or would be after a split. `counted`
+            // `needs_live_count`: the exact size is unknown, or would be after a split. `counted`
             // returns any count, even an estimate, and `live` only an exact one.
             let is_wrong =
-                if has_quota { reader.lacks_count() } else { reader.counted().is_some() };
+                if has_quota { reader.needs_live_count() } else { reader.counted().is_some() };
             // The new range of a split is empty until it gets the data of its parent.
             let is_empty =
                 hosted.descriptor.parent_range_id != 0 && hosted.range_config().is_none();
@@ -64,47 +64,47 @@ impl LiveDataCounter {
         wrong
     }
 
-    async fn recount(&self, hosted: &Hosted, has_quota: bool) -> Result<(), String> {
+    async fn recount(&self, hosted: &HostedReplica, has_quota: bool) -> Result<(), String> {
         let replica = hosted.replica.clone();
         if !has_quota {
-            let forgotten = self.context.pool.run(move || replica.forget_live()).await;
+            let forgotten = self.context.pool.run(move || replica.stop_live_count()).await;
             return forgotten.map_err(|error| error.to_string());
         }
-        if self.context.registry.room() == Room::None {
+        if self.context.registry.space_level() == Room::None {
             return Ok(());
         }
-        let begun = self.context.pool.run(move || replica.count_live()).await;
+        let begun = self.context.pool.run(move || replica.start_live_count()).await;
         let begun = begun.map_err(|error| error.to_string())?;
         let count = self.read_all(begun.ok_or("the replica is not ready")?).await?;
         let replica = hosted.replica.clone();
-        let ended = self.context.pool.run(move || replica.end_count(&count)).await;
+        let ended = self.context.pool.run(move || replica.finish_live_count(&count)).await;
         ended.map_err(|error| error.to_string())
     }
 
     async fn read_all(&self, mut count: LiveCount) -> Result<LiveCount, String> {
         // Reading from memtables would pin them until the end, and new writes need that memory.
         let flushed = Deadline::after(FLUSH_MAX);
-        // `leave_memory` releases the memtables once they are flushed, and returns whether it has.
-        while !count.leave_memory() && !flushed.has_passed() {
+        // `release_memtables` releases the memtables once they are flushed, and returns whether it has.
+        while !count.release_memtables() && !flushed.has_passed() {
             holdfast_runtime::sleep(STEP).await;
         }
         let bytes = usize::try_from(self.context.checks.bytes_in(STEP)).unwrap_or(usize::MAX);
         loop {
-            if self.context.registry.room() == Room::None {
+            if self.context.registry.space_level() == Room::None {
                 return Err("not enough free disk space to count the keyspace's usage".into());
             }
             let step = move || {
                 // Returns whether all keys are counted.
-                let read = count.read_on(bytes);
+                let read = count.read_more(bytes);
                 (count, read)
             };
-            let (read_on, read) =
+            let (read_more, read) =
                 self.context.pool.run(step).await.map_err(|error| error.to_string())?;
-            count = read_on;
+            count = read_more;
             if read.map_err(|error| error.to_string())? {
                 return Ok(count);
             }
-            if self.context.registry.room() == Room::Unspecified {
+            if self.context.registry.space_level() == Room::Unspecified {
                 holdfast_runtime::sleep(STEP).await;
             }
         }

@@ -3,7 +3,7 @@
 //! A *mark* is a revision whose data a range retains, so that the next backup can be incremental.
 //! Without marks, the range discards the history before its *compacted* revision.
 //!
-//! A range is a shard, and `Hosted` is its replica on this node. `Quotas` is the service that
+//! A range is a shard, and `HostedReplica` is its replica on this node. `Quotas` is the service that
 //! limits the space of keyspaces. A background task of the node, a *control loop*, calls this in
 //! each of its *rounds*.
 
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use holdfast_kv::Command;
 use holdfast_kv::command::ReleaseMarks;
-use holdfast_replica::Hosted;
+use holdfast_replica::HostedReplica;
 use holdfast_runtime::Deadline;
 
 use super::Quotas;
@@ -22,7 +22,7 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
 impl Quotas {
     /// Releases all marks of a range that this node leads, if a voter is short of disk space and
     /// the marks keep old versions from being removed.
-    pub(crate) async fn release_marks_if_low_on_space(&self, hosted: &Hosted) {
+    pub(crate) async fn release_marks_if_low_on_space(&self, hosted: &HostedReplica) {
         let reader = hosted.replica.reader();
         let Some(oldest) = reader.kept_marks().iter().map(|mark| mark.revision).min() else {
             return;

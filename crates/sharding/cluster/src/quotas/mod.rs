@@ -197,7 +197,7 @@ impl Quotas {
                 // A keyspace may have been above its quota when it was backed up.
                 let is_limited = is_used_up && !hosted.replica.reader().is_suspended();
                 let has_room = || !is_limited && self.context.fitness.has_disk_space_for(hosted);
-                hosted.replica.refuse_growth(hosted.leads() && !has_room());
+                hosted.replica.reject_new_data(hosted.leads() && !has_room());
             }
         });
     }

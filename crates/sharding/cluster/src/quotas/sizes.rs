@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 use holdfast_kv::LiveData;
 use holdfast_model::{RangeDescriptor, RangeId, Span};
-use holdfast_replica::{Hosted, ReplicationState};
+use holdfast_replica::{HostedReplica, ReplicationState};
 use holdfast_wire::peer::v1::RangeSize;
 
 /// The size of a replica on this node.
@@ -42,8 +42,8 @@ pub(super) struct SizeSources<'a> {
 pub(super) struct SpanSizes(BTreeMap<Span, LiveData>);
 
 impl LocalSize {
-    pub(super) fn of(hosted: &Hosted) -> Option<Self> {
-        // `Hosted` is a running replica. `counted` returns `None` if it is empty.
+    pub(super) fn of(hosted: &HostedReplica) -> Option<Self> {
+        // `HostedReplica` is a running replica. `counted` returns `None` if it is empty.
         let (span, size) = hosted.counted()?;
         let is_whole =
             hosted.leads() || hosted.replica.replication_state() != ReplicationState::Outside;

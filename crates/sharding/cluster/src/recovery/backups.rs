@@ -19,7 +19,7 @@
 //!
 //! The inputs:
 //! * `Surveys` has the nodes' reports on their replicas, and the descriptions of the backups.
-//! * `RangeRemains` are the remaining replicas of one range. A `Sound` one runs and is not known to
+//! * `RangeRemains` are the remaining replicas of one range. A `Usable` one runs and is not known to
 //!   be wrong, and a `Retired` one is unusable. A survivor is *lossless* if its log certainly has
 //!   every acknowledged write.
 //! * The `Inventory` lists each keyspace with its ranges and their *spans* (intervals of key
@@ -66,7 +66,7 @@ pub(super) fn compare(
         return BackupComparison::Unspecified;
     };
     // The newest log has every entry that another replica has applied.
-    let sound = remains.replicas.iter().filter(|one| one.condition == Condition::Sound);
+    let sound = remains.replicas.iter().filter(|one| one.condition == Condition::Usable);
     let mut sound = sound.filter_map(|one| surveys.replica(one.node, one.replica));
     let is_applied = sound.any(|one| one.revision >= saved.revision);
     let has_cut = match &replica.unapplied_cuts {

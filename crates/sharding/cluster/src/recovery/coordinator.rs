@@ -34,7 +34,7 @@ use futures_util::future::join_all;
 use holdfast_gateway::api::{ApiError, ReadLevel};
 use holdfast_kv::command::AUTH_TOKEN_KEY_BYTES;
 use holdfast_model::{KeyspaceKind, NodeId, RangeId, ReplicaId, revision_floor};
-use holdfast_placement::recovery::{RecoveryStep, Situation, Survivor, recovery_step};
+use holdfast_placement::recovery::{RecoveryStep, RecoveryView, Survivor, recovery_step};
 use holdfast_runtime::{Backoff, Deadline, sleep, stall_point, timeout};
 use holdfast_wire::peer::v1::force_result::Outcome;
 use holdfast_wire::peer::v1::recover_request::Step;
@@ -391,7 +391,7 @@ impl RecoveryRun<'_> {
         round: &RoundState,
         plan: &v1::RecoveryPlan,
     ) -> Result<bool, String> {
-        let step = recovery_step(&Situation {
+        let step = recovery_step(&RecoveryView {
             attempt: self.attempt,
             nodes: &round.surveys.node_fences(),
             ranges: &backups::without_outdated(&round.inventory, plan),
@@ -406,14 +406,14 @@ impl RecoveryRun<'_> {
             RecoveryStep::Read => self.reads_system_range = true,
             RecoveryStep::Force(survivors) => self.force(round, &survivors).await?,
             // These steps abandon the children of splits that are still empty.
-            RecoveryStep::Discard(_) | RecoveryStep::Recreate(_) | RecoveryStep::Mend
+            RecoveryStep::Discard(_) | RecoveryStep::Recreate(_) | RecoveryStep::RepairMetadata
                 if self.reads_system_range && !unsettled.is_empty() =>
             {
                 self.force(round, &unsettled).await?;
             }
             RecoveryStep::Discard(replicas) => self.discard(&round.surveys, &replicas).await?,
             RecoveryStep::Recreate(ranges) => self.recreate(round, &ranges).await?,
-            RecoveryStep::Mend => return self.repair_metadata(round).await,
+            RecoveryStep::RepairMetadata => return self.repair_metadata(round).await,
         }
         Ok(false)
     }

@@ -38,7 +38,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use holdfast_model::limits::{NAME_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use holdfast_model::{LogIndex, NodeId, RangeId};
-use holdfast_placement::recovery::{Fate, RangeRemains, Survivor, mended_records, next_unused};
+use holdfast_placement::recovery::{Fate, RangeRemains, Survivor, next_unused, repaired_records};
 use holdfast_placement::{NodeState, RangeRecords, ReplicaRecord};
 use holdfast_wire::peer::v1::NodeSurvey;
 use holdfast_wire::system::v1::{
@@ -296,7 +296,7 @@ impl<'a> MetadataRepair<'a> {
     fn range(&mut self, listed: &KeyspaceEntry, range: &v1::Range, remains: &RangeRemains) {
         let id = RangeId(range.id);
         let old = self.by_range.remove(&id).unwrap_or_default();
-        let new = mended_records(id, remains, &old, &self.gone, self.surveys.is_rolled_back());
+        let new = repaired_records(id, remains, &old, &self.gone, self.surveys.is_rolled_back());
         self.replicas(id, &old, &new);
         let published = self.records.ranges.get(&id).and_then(|known| known.value.range.as_ref());
         let (start, end, epoch) = (range.start, range.end, range.epoch);

@@ -27,7 +27,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use futures_util::stream::{self, StreamExt};
-use holdfast_gateway::ShownRevisions;
+use holdfast_gateway::SeenRevisionsView;
 use holdfast_model::{NodeId, RangeId, ReplicaId, millis};
 use holdfast_replica::GroupId;
 use holdfast_wire::peer::v1::force_result::Outcome;
@@ -38,7 +38,7 @@ use holdfast_wire::peer::v1::{
 };
 use holdfast_wire::v1;
 
-use crate::own_node::Phase;
+use crate::own_node::NodePhase;
 use crate::shared::Context;
 use crate::system_range::layout::Records;
 use crate::versions::RECOVERY;
@@ -50,7 +50,7 @@ const RANGES_AT_ONCE: usize = 64;
 pub struct RecoveryParticipant {
     context: Arc<Context>,
     /// The highest revision of each range that this node has returned to its clients.
-    shown: OnceLock<ShownRevisions>,
+    shown: OnceLock<SeenRevisionsView>,
     /// Held during a step.
     step_lock: tokio::sync::Mutex<()>,
 }
@@ -66,7 +66,7 @@ impl RecoveryParticipant {
 
     /// Sets the source of the highest revisions that this node has returned to its clients. Later
     /// calls change nothing.
-    pub fn attach(&self, shown: ShownRevisions) {
+    pub fn attach(&self, shown: SeenRevisionsView) {
         let _ = self.shown.set(shown);
     }
 
@@ -104,7 +104,7 @@ impl RecoveryParticipant {
         if request.to_node != own {
             return Err(format!("node {own} is responding at its address"));
         }
-        if self.context.own.phase() != Phase::Serving {
+        if self.context.own.phase() != NodePhase::Serving {
             return Err(format!("the node is {}", self.context.own.phase().name()));
         }
         let step = request.step.ok_or("the node does not know this step; upgrade it")?;
@@ -145,7 +145,7 @@ impl RecoveryParticipant {
             let distrusted = records.distrusted(RangeId(replica.range_id));
             replica.distrusted = distrusted == Some(ReplicaId(replica.replica_id));
         }
-        let shown = self.shown.get().map(ShownRevisions::all).unwrap_or_default().into_iter();
+        let shown = self.shown.get().map(SeenRevisionsView::all).unwrap_or_default().into_iter();
         let shown = shown.map(|(range, at)| ShownRevision { range_id: range.0, revision: at.0 });
         // The time for which each lost node has been unreachable.
         let downtime = |node: &u64| NodeSilence {
@@ -255,7 +255,7 @@ impl RecoveryParticipant {
         let files = self.context.files.clone();
         let stored = self.context.pool.run(move || {
             // An older binary would ignore the file, and admit the lost nodes.
-            files.raise(RECOVERY)?;
+            files.raise_version(RECOVERY)?;
             files.store_recovery(record)
         });
         let stored = stored.await.map_err(|error| error.to_string()).and_then(|stored| stored);

@@ -28,7 +28,7 @@
 //!
 //! The inputs are `Records` (a copy of range 0), `Surveys` (each node's report of its replicas) and
 //! `Remains` (each range's replicas on the remaining nodes). The output is `KeyspaceEntry`, a
-//! keyspace with its ranges. A `Holding` says how much of a range's data remains.
+//! keyspace with its ranges. A `RemainingData` says how much of a range's data remains.
 //!
 //! Invariants:
 //! * A split has happened if and only if a record, a map or the data of a replica shows it.
@@ -39,7 +39,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_model::{RangeEpoch, RangeId, Span};
 use holdfast_placement::recovery::{
-    Condition, Fate, Holding, KnownRange, RangeRemains, Survivor, divide_ring,
+    Condition, Fate, KnownRange, RangeRemains, RemainingData, Survivor, divide_ring,
 };
 use holdfast_wire::peer::v1::ReplicaSurvey;
 use holdfast_wire::v1;
@@ -107,7 +107,8 @@ impl<'a> SplitEvidence<'a> {
     /// Notes one state of a range, unless a newer one is known.
     fn note(&mut self, range: &v1::Range, is_planned: bool) {
         let (id, span, epoch) = (RangeId(range.id), span_of(range), RangeEpoch(range.epoch));
-        let new = KnownRange { id, span, epoch, is_planned, holding: Holding::Nothing };
+        let new =
+            KnownRange { id, span, epoch, is_planned, remaining_data: RemainingData::Nothing };
         let known = self.ranges.entry(range.keyspace_id).or_default().entry(id).or_insert(new);
         if (!is_planned, epoch) > (!known.is_planned, known.epoch) {
             *known = new;
@@ -131,7 +132,9 @@ impl<'a> SplitEvidence<'a> {
         }
         self.hold_unfinished(&known, remains);
         let with_holding = |range: &KnownRange| KnownRange {
-            holding: remains.get(&range.id).map_or(Holding::Nothing, |left| self.holding(left)),
+            remaining_data: remains
+                .get(&range.id)
+                .map_or(RemainingData::Nothing, |left| self.remaining_data(left)),
             ..*range
         };
         let mut ranges: Vec<_> = known.values().map(with_holding).collect();
@@ -209,16 +212,18 @@ impl<'a> SplitEvidence<'a> {
         !self.is_system_range_rebuilt && parent.is_some_and(|parent| !is_rebuilt(remains, *parent))
     }
 
-    fn holding(&self, left: &RangeRemains) -> Holding {
+    fn remaining_data(&self, left: &RangeRemains) -> RemainingData {
         match left.fate() {
-            Fate::NoSurvivor => Holding::Nothing,
+            Fate::NoSurvivor => RemainingData::Nothing,
             Fate::Undecided(_) if left.replicas.iter().all(|one| one.last.is_none()) => {
-                Holding::Nothing
+                RemainingData::Nothing
             }
-            Fate::Healthy | Fate::Undecided(_) => Holding::Everything,
+            Fate::Healthy | Fate::Undecided(_) => RemainingData::Everything,
             Fate::Force { survivor, .. } | Fate::Forced(survivor) => {
                 let applied = applied_by(self.surveys, survivor);
-                applied.map_or(Holding::Everything, |range| Holding::Survivor(span_of(&range)))
+                applied.map_or(RemainingData::Everything, |range| {
+                    RemainingData::Survivor(span_of(&range))
+                })
             }
         }
     }
@@ -229,11 +234,13 @@ impl<'a> SplitEvidence<'a> {
 /// `ranges` ascend by ID.
 fn disregard_void_seeds(ranges: &mut [KnownRange], remains: &Remains) {
     let mut taken = BTreeSet::new();
-    for range in ranges.iter_mut().rev().filter(|range| range.holding != Holding::Nothing) {
+    for range in
+        ranges.iter_mut().rev().filter(|range| range.remaining_data != RemainingData::Nothing)
+    {
         let mut replicas = remains.get(&range.id).into_iter().flat_map(|left| &left.replicas);
         let is_seed = replicas.all(|one| one.last.is_none_or(|last| last.term == 0));
         if !taken.insert(range.span.start) && is_seed {
-            range.holding = Holding::Nothing;
+            range.remaining_data = RemainingData::Nothing;
         }
     }
 }

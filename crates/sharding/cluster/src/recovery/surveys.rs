@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
 use holdfast_placement::Membership;
-use holdfast_placement::recovery::{Condition, EntryId, NodeFence, RangeRemains, Remnant};
+use holdfast_placement::recovery::{Condition, EntryId, NodeFence, RangeRemains, RemainingReplica};
 use holdfast_wire::peer::v1::replica_survey::State;
 use holdfast_wire::peer::v1::{
     HighestIds, NodeSurvey, RecoveryFence, RecoveryNotes, ReplicaSurvey, SurveyedMembership,
@@ -336,16 +336,16 @@ pub(super) fn listed(nodes: &BTreeSet<NodeId>) -> String {
     nodes.iter().map(|node| node.0.to_string()).collect::<Vec<_>>().join(",")
 }
 
-fn remnant(node: NodeId, replica: &ReplicaSurvey, is_removed: bool) -> Remnant {
+fn remnant(node: NodeId, replica: &ReplicaSurvey, is_removed: bool) -> RemainingReplica {
     let condition = match replica.state() {
         _ if is_removed => Condition::Retired,
         State::Retired => Condition::Retired,
         State::Running if replica.distrusted => Condition::Distrusted,
-        State::Running => Condition::Sound,
+        State::Running => Condition::Usable,
         State::Closed | State::Unspecified => Condition::Closed,
     };
     let last = replica.last.as_ref();
-    Remnant {
+    RemainingReplica {
         node,
         replica: ReplicaId(replica.replica_id),
         condition,

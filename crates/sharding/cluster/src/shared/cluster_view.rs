@@ -4,7 +4,7 @@
 //! A node's *downtime* is the time for which this node has been unable to reach it. `Records` is
 //! that copy of range 0, which stores the cluster's metadata. A *report* lists a node's disk space,
 //! connections and the ranges (shards) that it leads. A node is *stalled* while its write-ahead log
-//! is full. A range is `unfounded` until it has had its first leader.
+//! is full. A range is `unbootstrapped` until it has had its first leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -113,7 +113,7 @@ impl NodeReports {
             weight_changed_at: (record.weight_changed_at_ms != 0)
                 .then(|| Duration::from_millis(record.weight_changed_at_ms)),
             maintained_until: (!maintained_until.is_zero()).then_some(maintained_until),
-            silent_for: downtime.max(skipped),
+            unreachable_for: downtime.max(skipped),
             is_heard_by_others: self.is_heard_by_others(id),
             stalled_for: Duration::from_millis(report.map_or(0, |report| report.stalled_ms)),
             room_bytes: report.map_or(FREE_BYTES_UNKNOWN, |report| report.room_bytes),
@@ -150,7 +150,7 @@ pub(crate) fn cluster_view(records: &Records, node_reports: &NodeReports) -> Opt
     Some(ClusterView {
         nodes: nodes.collect(),
         ranges: ranges(records, node_reports),
-        unfounded: unfounded(records),
+        unbootstrapped: unbootstrapped(records),
         next_replica: ReplicaId(cluster.next_replica_id),
         dead_after: node_reports.dead_after,
         now: node_reports.now,
@@ -158,7 +158,7 @@ pub(crate) fn cluster_view(records: &Records, node_reports: &NodeReports) -> Opt
 }
 
 /// Returns the nodes of each planned range that no leader has published yet.
-fn unfounded(records: &Records) -> Vec<Vec<NodeId>> {
+fn unbootstrapped(records: &Records) -> Vec<Vec<NodeId>> {
     let keyspaces = records.keyspaces.values().map(|record| &record.value);
     let creating = keyspaces.filter(|record| record.creating && !record.dropping);
     let leaderless = creating
@@ -198,8 +198,8 @@ fn ranges(records: &Records, node_reports: &NodeReports) -> BTreeMap<RangeId, Ra
         let published = record.value.range.as_ref().filter(|range| range.leader_node_id != 0);
         let Some(published) = published else { continue };
         let Some((wanted, is_spread)) = keyspaces.get(&published.keyspace_id) else { continue };
-        let copy = convert::membership(published);
-        let members = &copy.members;
+        let membership = convert::membership(published);
+        let members = &membership.members;
         let leading = leaders.get(id);
         let caught_up = leading
             .map(|(_, leading)| leading.caught_up_replica_ids.as_slice())
@@ -213,11 +213,11 @@ fn ranges(records: &Records, node_reports: &NodeReports) -> BTreeMap<RangeId, Ra
         let are_fit = members
             .iter()
             .all(|(id, node)| !node_reports.downtimes.contains_key(node) && !retired.contains(id));
-        let has_spare = copy.voters.iter().any(|voters| voters.len() > 2);
+        let has_spare = membership.voters.iter().any(|voters| voters.len() > 2);
         let with_bad_sector = members.keys().find(|id| has_spare && unreadable.contains(id));
         let unfit = records.distrusted(*id).filter(|id| known.clone().any(|known| known == *id));
         let unfit = unfit.or(with_bad_sector.copied()).filter(|_| are_fit);
-        let (wrong, is_doubtful) = differing(records, *id, &copy);
+        let (wrong, has_unresolved_divergence) = differing(records, *id, &membership);
         let range = Range {
             keyspace: is_spread.then_some(KeyspaceId(published.keyspace_id)),
             rate: traffic.rates.get(id).copied().unwrap_or_default(),
@@ -230,7 +230,7 @@ fn ranges(records: &Records, node_reports: &NodeReports) -> BTreeMap<RangeId, Ra
             retired: known.filter(|id| retired.contains(id) || unfit == Some(*id)).collect(),
             wrong,
             unreadable: members.keys().copied().filter(|id| unreadable.contains(id)).collect(),
-            is_doubtful,
+            has_unresolved_divergence,
             is_splitting: records.planned_child(*id).is_some(),
             has_split: published.epoch > 1,
             foreign: members.keys().copied().filter(|id| foreign.contains(id)).collect(),
@@ -238,7 +238,7 @@ fn ranges(records: &Records, node_reports: &NodeReports) -> BTreeMap<RangeId, Ra
             excess_bytes: leading.map_or(0, |(_, leading)| leading.excess_bytes),
             records: of_range,
             caught_up: caught_up.iter().copied().map(ReplicaId).collect(),
-            copy,
+            membership,
         };
         ranges.insert(*id, range);
     }
@@ -247,13 +247,18 @@ fn ranges(records: &Records, node_reports: &NodeReports) -> BTreeMap<RangeId, Ra
 
 /// Returns the members that differed from a majority in the last comparison of the range, and
 /// whether members differ without proof of which are wrong.
-fn differing(records: &Records, id: RangeId, copy: &Membership) -> (BTreeSet<ReplicaId>, bool) {
+fn differing(
+    records: &Records,
+    id: RangeId,
+    membership: &Membership,
+) -> (BTreeSet<ReplicaId>, bool) {
     let Some(record) = records.divergences.get(&id) else { return (BTreeSet::new(), false) };
     let differing = record.value.replica_ids.iter().copied().map(ReplicaId);
-    let differing: BTreeSet<_> = differing.filter(|id| copy.members.contains_key(id)).collect();
+    let differing: BTreeSet<_> =
+        differing.filter(|id| membership.members.contains_key(id)).collect();
     // A replica is chosen for replacement only if those that differ are clearly a minority.
     // Replicas that have left since still count, or a doubt would become certainty.
-    let is_minority = 2 * record.value.replica_ids.len() < copy.members.len();
+    let is_minority = 2 * record.value.replica_ids.len() < membership.members.len();
     if records.distrusted(id).is_some() && is_minority {
         return (differing, false);
     }
@@ -262,9 +267,10 @@ fn differing(records: &Records, id: RangeId, copy: &Membership) -> (BTreeSet<Rep
     let has_majority = |voters: &BTreeSet<ReplicaId>| {
         2 * voters.iter().filter(|id| agreeing.contains(&id.0)).count() > voters.len()
     };
-    let is_doubtful = !differing.is_empty();
-    let wrong = if copy.voters.iter().all(has_majority) { differing } else { BTreeSet::new() };
-    (wrong, is_doubtful)
+    let has_unresolved_divergence = !differing.is_empty();
+    let wrong =
+        if membership.voters.iter().all(has_majority) { differing } else { BTreeSet::new() };
+    (wrong, has_unresolved_divergence)
 }
 
 #[cfg(test)]
@@ -334,7 +340,7 @@ mod tests {
             (range.replicas_wanted, range.bytes, range.leader),
             (3, Some(10), Some(NodeId(1)))
         );
-        assert_eq!((range.copy.position, range.records.replicas.len()), (LogIndex(1), 3));
+        assert_eq!((range.membership.position, range.records.replicas.len()), (LogIndex(1), 3));
         let plan = plan_moves(&view);
         assert!(plan.decisions.is_empty() && plan.waiting.is_empty(), "{plan:?}");
     }
@@ -372,7 +378,10 @@ mod tests {
             report.connected_node_ids.retain(|id| *id != 4);
         }
         let lost = node(&node_reports);
-        assert_eq!((lost.is_heard_by_others, lost.silent_for), (false, Duration::from_secs(400)));
+        assert_eq!(
+            (lost.is_heard_by_others, lost.unreachable_for),
+            (false, Duration::from_secs(400))
+        );
     }
 
     #[test]
@@ -449,7 +458,7 @@ mod tests {
                 .ranges
                 .remove(&RangeId(4))
                 .unwrap();
-            (range.wrong, range.is_doubtful)
+            (range.wrong, range.has_unresolved_divergence)
         };
         assert_eq!(differing(&[1_001], 1_001), ([ReplicaId(1_001)].into(), false));
         assert_eq!(differing(&[1_001], 0), (BTreeSet::new(), true));

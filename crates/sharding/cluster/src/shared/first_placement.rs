@@ -17,7 +17,7 @@ use holdfast_model::limits::RANGES_PER_KEYSPACE_DEFAULT;
 use holdfast_model::{
     DEFAULT_KEYSPACE, ETCD_KEYSPACE, History, KeyspaceId, NodeId, RangeId, ReplicaId, Span, Splits,
 };
-use holdfast_placement::{ClusterView, Node, NodeState, homes};
+use holdfast_placement::{ClusterView, Node, NodeState, initial_nodes};
 use holdfast_ring::{Keyspaces, Placement, Ring, RingNode, leaders_by_keyspace};
 use holdfast_wire::system::v1::ReplicaDescriptor;
 use holdfast_wire::v1;
@@ -96,8 +96,8 @@ pub(crate) fn ranges(
         .collect();
     let new = next_ranges(keyspace, *next).into_iter();
     wanted.extend(new.map(|id| (id, keyspace.replication_factor)));
-    let homes = ring(nodes).place(&wanted).split_off(&RangeId(next.range));
-    ranges_at(keyspace, &homes, existing, &Keyspaces::new(), healthy, next)
+    let initial_nodes = ring(nodes).place(&wanted).split_off(&RangeId(next.range));
+    ranges_at(keyspace, &initial_nodes, existing, &Keyspaces::new(), healthy, next)
 }
 
 /// Returns the ids that the ranges of a new keyspace will take.
@@ -105,24 +105,24 @@ pub(crate) fn next_ranges(keyspace: &v1::Keyspace, next: NextIds) -> Vec<RangeId
     (next.range..).take(keyspace.ranges as usize).map(RangeId).collect()
 }
 
-/// Plans the ranges of `keyspace` as [`ranges`] does, with their nodes given in `homes`.
+/// Plans the ranges of `keyspace` as [`ranges`] does, with their nodes given in `initial_nodes`.
 /// Leaders are also balanced within each keyspace; `keyspaces` maps each range to its keyspace.
 pub(crate) fn ranges_at(
     keyspace: &v1::Keyspace,
-    homes: &Placement,
+    initial_nodes: &Placement,
     existing: &Placement,
     keyspaces: &Keyspaces,
     healthy: &BTreeSet<NodeId>,
     next: &mut NextIds,
 ) -> Vec<v1::Range> {
     let mut all = existing.clone();
-    all.extend(homes.iter().map(|(id, nodes)| (*id, nodes.clone())));
+    all.extend(initial_nodes.iter().map(|(id, nodes)| (*id, nodes.clone())));
     let leaders = leaders_by_keyspace(&all, keyspaces, healthy);
     let ids = next_ranges(keyspace, *next);
     next.range += ids.len() as u64;
     let mut ranges = Vec::new();
     for (id, span) in ids.into_iter().zip(Span::split_ring(keyspace.ranges)) {
-        let nodes = homes.get(&id).map(Vec::as_slice).unwrap_or_default();
+        let nodes = initial_nodes.get(&id).map(Vec::as_slice).unwrap_or_default();
         let first_leader = leaders.get(&id).or(nodes.first()).copied().unwrap_or_default();
         ranges.push(range(keyspace, id, span, nodes, first_leader, next));
     }
@@ -199,12 +199,19 @@ pub(crate) fn initial_ranges(
     let replicas =
         |k: &v1::Keyspace| vec![k.replication_factor as usize; k.ranges as usize].into_iter();
     let wanted = (0..).map(RangeId).zip(keyspaces.iter().flat_map(replicas));
-    let homes = homes(&empty(nodes), &wanted.collect::<Vec<_>>());
+    let initial_nodes = initial_nodes(&empty(nodes), &wanted.collect::<Vec<_>>());
     let ids = keyspaces.iter().flat_map(|k| vec![KeyspaceId(k.id); k.ranges as usize]);
     let ids = (0..).map(RangeId).zip(ids).collect();
     let mut all = Vec::new();
     for keyspace in &keyspaces {
-        all.extend(ranges_at(keyspace, &homes, &Placement::new(), &ids, &healthy, &mut next));
+        all.extend(ranges_at(
+            keyspace,
+            &initial_nodes,
+            &Placement::new(),
+            &ids,
+            &healthy,
+            &mut next,
+        ));
     }
     (InitialRanges { keyspaces, ranges: all }, next)
 }
@@ -218,7 +225,7 @@ fn empty(nodes: &[v1::Node]) -> ClusterView {
         weight_milli: node.weight_milli,
         weight_changed_at: None,
         maintained_until: None,
-        silent_for: Duration::ZERO,
+        unreachable_for: Duration::ZERO,
         is_heard_by_others: true,
         stalled_for: Duration::ZERO,
         predecessor: None,
@@ -227,7 +234,7 @@ fn empty(nodes: &[v1::Node]) -> ClusterView {
     ClusterView {
         nodes: nodes.iter().map(|described| (NodeId(described.id), node(described))).collect(),
         ranges: BTreeMap::new(),
-        unfounded: Vec::new(),
+        unbootstrapped: Vec::new(),
         next_replica: ReplicaId(REPLICA_ID_MIN),
         dead_after: DEAD_AFTER,
         now: Duration::ZERO,

@@ -25,7 +25,7 @@ use holdfast_gateway::api::ApiError;
 use holdfast_health::{Availability, View};
 use holdfast_model::{NodeId, RangeId};
 use holdfast_placement::NodeState;
-use holdfast_replica::Hosted;
+use holdfast_replica::HostedReplica;
 use holdfast_wire::peer::v1::Room;
 use holdfast_wire::v1::NodeLatencies;
 
@@ -87,30 +87,33 @@ impl NodeFitness {
     }
 
     /// Returns the level of free disk space of `node`, as far as this node knows.
-    pub(crate) fn room(&self, node: NodeId) -> Room {
+    pub(crate) fn space_level(&self, node: NodeId) -> Room {
         if node == self.own.id() {
-            self.deps.registry.room()
+            self.deps.registry.space_level()
         } else {
-            self.deps.transport.room(node)
+            self.deps.transport.space_level(node)
         }
     }
 
     /// Returns the faults of `node` that concern all of its ranges, as far as this node knows.
     fn faults(&self, node: NodeId) -> ObstacleSet {
         let (hangs, do_flushes_fail) = if node == self.own.id() {
-            let space = self.deps.registry.space();
+            let disk_status = self.deps.registry.disk_status();
             // The disk does not respond, or the Raft logs do not advance because the write-ahead
             // log is full. Other nodes get this as one flag, and all must rank this node alike.
-            (space.does_disk_hang || space.do_logs_stand_still, space.do_flushes_fail)
+            (
+                disk_status.does_disk_hang || disk_status.do_logs_stand_still,
+                disk_status.do_flushes_fail,
+            )
         } else {
             (self.deps.transport.does_disk_hang(node), self.deps.transport.do_flushes_fail(node))
         };
         ObstacleSet::default()
             .with(Obstacle::HungDisk, hangs)
-            .with(Obstacle::FullDisk, self.room(node) == Room::None)
+            .with(Obstacle::FullDisk, self.space_level(node) == Room::None)
             .with(Obstacle::PoorConnection, self.is_poorly_connected(node))
             .with(Obstacle::FailingFlushes, do_flushes_fail)
-            .with(Obstacle::LowSpace, self.room(node) == Room::Scarce)
+            .with(Obstacle::LowSpace, self.space_level(node) == Room::Scarce)
     }
 
     /// Ranks the reachable nodes as leaders. Cost: a pass over all nodes.
@@ -162,7 +165,7 @@ impl NodeFitness {
 
     /// Whether writes that add data are rejected because the disk is full.
     pub(crate) fn is_disk_full(&self) -> bool {
-        self.deps.registry.room() == Room::None
+        self.deps.registry.space_level() == Room::None
     }
 
     /// Returns the reachable nodes, this one included.
@@ -174,11 +177,12 @@ impl NodeFitness {
     pub(crate) fn view(&self) -> View {
         let own = self.own.id();
         let reach = self.deps.transport.reach();
-        let space = self.deps.registry.space();
+        let disk_status = self.deps.registry.disk_status();
         let hanging =
             reach.reported.keys().filter(|node| self.deps.transport.does_disk_hang(**node));
         let mut stalled: BTreeSet<NodeId> = hanging.copied().collect();
-        stalled.extend((space.does_disk_hang || space.do_logs_stand_still).then_some(own));
+        stalled
+            .extend((disk_status.does_disk_hang || disk_status.do_logs_stand_still).then_some(own));
         let reported = reach.reported.into_iter().filter_map(|(node, of)| Some((node, of?)));
         let mut unreachable: BTreeMap<_, _> = reported.collect();
         unreachable.insert(own, reach.unreachable);
@@ -189,7 +193,7 @@ impl NodeFitness {
     ///
     /// Such a successor cannot win its election, so a transfer only interrupts the range. A leader
     /// that cannot commit has nothing to lose: even a failed transfer lets a third voter campaign.
-    pub(crate) fn would_lose_quorum(&self, hosted: &Hosted, successor: NodeId) -> bool {
+    pub(crate) fn would_lose_quorum(&self, hosted: &HostedReplica, successor: NodeId) -> bool {
         let (view, voters) = (self.view(), voter_nodes(hosted));
         let has_quorum = |leader| view.led_by(leader, &voters) == Availability::Writable;
         !view.stalled.contains(&view.own) && has_quorum(view.own) && !has_quorum(successor)
@@ -198,7 +202,7 @@ impl NodeFitness {
     /// Checks that at least half of the reachable nodes have free disk space.
     pub(crate) fn check_disk_space(&self) -> Result<(), ApiError> {
         let reachable = self.reachable();
-        let full = reachable.iter().copied().filter(|node| self.room(*node) == Room::None);
+        let full = reachable.iter().copied().filter(|node| self.space_level(*node) == Room::None);
         let full: Vec<NodeId> = full.collect();
         if 2 * full.len() > reachable.len() { Err(self.error_for_full(full)) } else { Ok(()) }
     }
@@ -209,7 +213,7 @@ impl NodeFitness {
         let hosted = self.deps.registry.hosted();
         let mut voters = hosted.get(&range).map(|hosted| other_voters(hosted)).unwrap_or_default();
         voters.insert(self.own.id());
-        voters.retain(|node| self.room(*node) == Room::None);
+        voters.retain(|node| self.space_level(*node) == Room::None);
         voters.extend(voters.is_empty().then(|| self.own.id()));
         self.error_for_full(voters.into_iter().collect())
     }
@@ -217,7 +221,7 @@ impl NodeFitness {
     fn error_for_full(&self, nodes: Vec<NodeId>) -> ApiError {
         let (inodes, bytes) = nodes.into_iter().partition(|node| {
             if *node == self.own.id() {
-                return self.deps.registry.space().scarce_inodes.is_some();
+                return self.deps.registry.disk_status().scarce_inodes.is_some();
             }
             self.deps.transport.lacks_inodes(*node)
         });
@@ -226,16 +230,16 @@ impl NodeFitness {
 
     /// Returns a node with a voter of the range whose disk is full or nearly so. A disk that hangs
     /// reports scarce space as well, however much it has.
-    pub(crate) fn voter_short_of_space(&self, hosted: &Hosted) -> Option<NodeId> {
+    pub(crate) fn voter_short_of_space(&self, hosted: &HostedReplica) -> Option<NodeId> {
         let mut voters = other_voters(hosted).into_iter().chain([self.own.id()]);
         let hangs = |node| {
             if node == self.own.id() {
-                self.deps.registry.space().does_disk_hang
+                self.deps.registry.disk_status().does_disk_hang
             } else {
                 self.deps.transport.does_disk_hang(node)
             }
         };
-        voters.find(|node| match self.room(*node) {
+        voters.find(|node| match self.space_level(*node) {
             Room::Scarce => !hangs(*node),
             level => level == Room::None,
         })
@@ -243,11 +247,11 @@ impl NodeFitness {
 
     /// Whether `node` has less disk space than this node, so that a range is better led here.
     pub(crate) fn has_less_disk_space(&self, node: NodeId) -> bool {
-        self.room(node) > self.deps.registry.room()
+        self.space_level(node) > self.deps.registry.space_level()
             && self.faults(node) > self.faults(self.own.id())
     }
 
-    pub(crate) fn has_disk_space_for(&self, hosted: &Hosted) -> bool {
+    pub(crate) fn has_disk_space_for(&self, hosted: &HostedReplica) -> bool {
         let membership = hosted.replica.membership();
         let node = |id| membership.members.get(id).copied().unwrap_or_default();
         membership.voters.iter().all(|voters| self.has_disk_space_on(voters.iter().map(node)))
@@ -255,7 +259,7 @@ impl NodeFitness {
 
     /// Whether a range with voters on `nodes` has the disk space for writes.
     pub(crate) fn has_disk_space_on(&self, nodes: impl Iterator<Item = NodeId>) -> bool {
-        let voters = nodes.map(|node| (self.room(node), self.deps.transport.is_away(node)));
+        let voters = nodes.map(|node| (self.space_level(node), self.deps.transport.is_away(node)));
         has_majority_with_space(&voters.collect::<Vec<_>>())
     }
 }

@@ -29,7 +29,7 @@ use holdfast_model::NodeId;
 
 use super::delays::Delays;
 use super::fitness::NodeFitness;
-use crate::deps::Reach;
+use crate::deps::Reachability;
 
 /// Time for which a link must be broken to count against its ends.
 const BROKEN_MIN: Duration = Duration::from_millis(1_500);
@@ -57,7 +57,13 @@ pub(super) struct Links {
 
 impl Links {
     /// Updates the links from what node `own` sees at `now`.
-    pub(super) fn update(&mut self, own: NodeId, reach: &Reach, delays: &Delays, now: Duration) {
+    pub(super) fn update(
+        &mut self,
+        own: NodeId,
+        reach: &Reachability,
+        delays: &Delays,
+        now: Duration,
+    ) {
         let before = std::mem::replace(&mut self.now, now);
         for link in broken_links(own, reach) {
             let continued = self.broken.get(&link).filter(|(_, last)| *last == before);
@@ -85,7 +91,7 @@ impl Links {
 
 /// Returns the links that node `own` knows to be broken. A node that reports nothing is assumed to
 /// reach the same nodes as `own`: otherwise it would seem better connected whenever a node is down.
-fn broken_links(own: NodeId, reach: &Reach) -> BTreeSet<Link> {
+fn broken_links(own: NodeId, reach: &Reachability) -> BTreeSet<Link> {
     let is_known = |node: &NodeId| {
         *node == own || reach.unreachable.contains(node) || reach.reported.contains_key(node)
     };
@@ -156,7 +162,7 @@ mod tests {
             let reached = (1..=self.nodes)
                 .filter(|node| *node != self.own && !unreachable.contains(&NodeId(*node)));
             let reported = reached.map(|n| (NodeId(n), (n != self.earlier).then(|| of(n))));
-            let reach = Reach { reported: reported.collect(), unreachable };
+            let reach = Reachability { reported: reported.collect(), unreachable };
             let (mut poor, delays) = (BTreeSet::new(), Delays::new(Duration::ZERO));
             for _ in 0..ms / STEP.as_millis() {
                 self.links.update(NodeId(self.own), &reach, &delays, self.links.now + STEP);

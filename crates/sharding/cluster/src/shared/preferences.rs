@@ -50,7 +50,7 @@ impl LeaderRule {
         let Self::Spread(traffic) = self else { return leaders(placement, healthy) };
         let mut leaders = leaders_by_keyspace(placement, &keyspaces(map), healthy);
         // Moves leaders to nodes with markedly lower request rates.
-        traffic.relieve(&mut leaders, placement, healthy);
+        traffic.balance_leaders(&mut leaders, placement, healthy);
         leaders
     }
 }

@@ -9,7 +9,7 @@
 //! These tables are *foreign* until a half has *rewritten* them without the other's keys. Reports
 //! list them, because moves wait for that rewrite.
 //!
-//! `Hosted` is a replica on this node, and a *reactor* is a thread that runs replicas. Fields in
+//! `HostedReplica` is a replica on this node, and a *reactor* is a thread that runs replicas. Fields in
 //! `_milli` are thousandths.
 
 use std::cell::LazyCell;
@@ -20,14 +20,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures_util::future::join_all;
 use holdfast_model::{NodeId, ReplicaId, millis};
 use holdfast_placement::split::is_overloaded;
-use holdfast_replica::Hosted;
+use holdfast_replica::HostedReplica;
 use holdfast_wire::peer::v1::{LedRange, NodeReport, ReportRequest, SplitReport};
 
 use super::cluster_view::{FREE_BYTES_UNKNOWN, NodeReports};
 use super::rewrites::Rewrites;
 use super::samples::Samples;
 use super::succession::superseded;
-use crate::deps::{RangeLoad, Slots, SystemDeps};
+use crate::deps::{RangeLoad, SnapshotSlots, SystemDeps};
 use crate::own_node::OwnNode;
 use crate::system_range::convert;
 use crate::system_range::layout::Records;
@@ -61,8 +61,8 @@ impl Reporter {
         let connected: BTreeSet<NodeId> = self.deps.transport.connected().into_iter().collect();
         let hosted = self.deps.registry.hosted();
         let leading = hosted.values().filter(|hosted| hosted.leads());
-        let Slots { incoming, outgoing } = self.deps.transport.free_slots();
-        let space = self.deps.registry.space();
+        let SnapshotSlots { incoming, outgoing } = self.deps.transport.free_slots();
+        let disk_status = self.deps.registry.disk_status();
         // A replica with a bad sector has stopped if it needed that sector, and then no longer
         // votes.
         let (stopped, unreadable): (Vec<_>, Vec<_>) =
@@ -78,11 +78,11 @@ impl Reporter {
         });
         // In this order: a new epoch must not be reported without its foreign tables.
         let led = led.collect();
-        let foreign: Vec<&Hosted> =
+        let foreign: Vec<&HostedReplica> =
             hosted.values().map(Arc::as_ref).filter(|hosted| has_foreign_tables(hosted)).collect();
         NodeReport {
-            room_bytes: reported_free_bytes(space.room_bytes),
-            stalled_ms: millis(space.stalled_for),
+            room_bytes: reported_free_bytes(disk_status.room_bytes),
+            stalled_ms: millis(disk_status.stalled_for),
             damaged_replica_ids: damaged.map(|group| group.replica.0).collect(),
             unreadable_replica_ids: unreadable.iter().map(|group| group.replica.0).collect(),
             led,
@@ -101,7 +101,7 @@ impl Reporter {
 
     fn led_range(
         &self,
-        hosted: &Hosted,
+        hosted: &HostedReplica,
         connected: &BTreeSet<NodeId>,
         load: impl FnOnce() -> RangeLoad,
     ) -> LedRange {
@@ -162,7 +162,7 @@ impl Reporter {
         let counting = hosted.values().filter(|hosted| {
             let keyspace = map.keyspace_with_id(hosted.range.keyspace);
             keyspace.is_some_and(|keyspace| keyspace.has_quota())
-                && hosted.replica.reader().lacks_count()
+                && hosted.replica.reader().needs_live_count()
         });
         counting.map(|hosted| hosted.group.range.0).collect()
     }
@@ -202,7 +202,7 @@ impl Reporter {
 
     /// Records which nodes are unreachable now, and for how long. Sends no request.
     pub(crate) fn update_downtimes(&self, records: &Records, node_reports: &mut NodeReports) {
-        let downtime = |node| Some((node, self.deps.transport.silence(node)?));
+        let downtime = |node| Some((node, self.deps.transport.unreachable_for(node)?));
         node_reports.downtimes =
             records.nodes.keys().copied().map(NodeId).filter_map(downtime).collect();
     }
@@ -214,7 +214,7 @@ fn reported_free_bytes(room_bytes: Option<u64>) -> u64 {
     room_bytes.unwrap_or(FREE_BYTES_UNKNOWN)
 }
 
-fn has_foreign_tables(hosted: &Hosted) -> bool {
+fn has_foreign_tables(hosted: &HostedReplica) -> bool {
     // The tables of a range that has never split need not be examined.
     hosted.range_config().is_some_and(|config| config.epoch.0 > 1) && hosted.foreign_bytes() > 0
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use holdfast_env::lock::Mutex;
 use holdfast_model::{RangeEpoch, ReplicaId, millis};
 use holdfast_placement::split::FOREIGN_BYTES_IGNORED;
-use holdfast_replica::Hosted;
+use holdfast_replica::HostedReplica;
 use holdfast_wire::peer::v1::Rewrite;
 
 /// The time at which each rewrite was first reported, by replica and epoch (a number that each
@@ -21,7 +21,7 @@ pub(super) struct Rewrites(Mutex<BTreeMap<(ReplicaId, RangeEpoch), Duration>>);
 impl Rewrites {
     /// Returns the large rewrites among those of the replicas with `foreign` tables, and forgets
     /// all others.
-    pub(super) fn report(&self, foreign: &[&Hosted], now: Duration) -> Vec<Rewrite> {
+    pub(super) fn report(&self, foreign: &[&HostedReplica], now: Duration) -> Vec<Rewrite> {
         let large = foreign.iter().filter(|one| one.foreign_bytes() > FOREIGN_BYTES_IGNORED);
         let large: Vec<_> =
             large.filter_map(|one| Some((one.group.replica, one.range_config()?.epoch))).collect();

@@ -14,7 +14,7 @@
 //! Terms:
 //! * A *control loop* is a background task that brings the cluster closer to its desired state, for
 //!   example by moving replicas or balancing leaders.
-//! * A *range* is a shard with its own Raft group. `Hosted` is its replica on this node, which a
+//! * A *range* is a shard with its own Raft group. `HostedReplica` is its replica on this node, which a
 //!   `GroupId` identifies. The *map* lists all nodes, keyspaces and ranges.
 //! * An `ObstacleSet` has the reasons why a node should not lead, such as a full disk.
 
@@ -24,14 +24,14 @@ use std::time::Duration;
 
 use holdfast_kv::{LogPosition, RangeConfig};
 use holdfast_model::{ClusterMap, LogIndex, NodeId, RangeId, Revision};
-use holdfast_replica::{GroupId, Hosted, LeaderInfo};
+use holdfast_replica::{GroupId, HostedReplica, LeaderInfo};
 use holdfast_runtime::Deadline;
 use holdfast_wire::peer::v1::RangeSize;
 
 use super::preferences::STABLE_PERIOD;
 use super::ranking::ObstacleSet;
 use crate::control::{ControlLoop, TICK, Trigger};
-use crate::own_node::Phase;
+use crate::own_node::NodePhase;
 use crate::shared::Context;
 
 /// Time after the last change for which a round follows every poll.
@@ -48,7 +48,7 @@ const _: () = assert!(ACTIVE_PERIOD.as_secs() > STABLE_PERIOD.as_secs());
 pub(crate) type ReplicaProgress = (LeaderInfo, LogIndex);
 
 /// Returns the progress of a replica. Cost: two short reads in memory.
-pub(crate) fn progress(hosted: &Hosted) -> ReplicaProgress {
+pub(crate) fn progress(hosted: &HostedReplica) -> ReplicaProgress {
     (hosted.replica.leader(), hosted.replica.reader().point().index)
 }
 
@@ -64,7 +64,7 @@ struct ReplicaState {
 }
 
 impl ReplicaState {
-    fn of(hosted: &Hosted, (leader, applied): ReplicaProgress, map: &ClusterMap) -> Self {
+    fn of(hosted: &HostedReplica, (leader, applied): ReplicaProgress, map: &ClusterMap) -> Self {
         let keyspace = map.keyspace_with_id(hosted.range.keyspace);
         Self {
             leader,
@@ -107,7 +107,7 @@ impl ReplicaStates {
 /// Everything else on which a round depends, except the time and the pending work of other nodes.
 #[derive(Debug, PartialEq, Eq)]
 struct Observation {
-    state: Phase,
+    state: NodePhase,
     /// The revision of this node's copy of range 0, which stores the cluster's metadata.
     revision: u64,
     /// The revision of its map, which may come from another node.
@@ -216,7 +216,7 @@ mod tests {
     /// Returns the sight of a node whose copy of range 0 has this revision.
     fn observation(revision: u64) -> Observation {
         Observation {
-            state: Phase::Serving,
+            state: NodePhase::Serving,
             revision,
             map: Revision(7),
             apply_version: 2,

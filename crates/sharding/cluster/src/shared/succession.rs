@@ -130,7 +130,7 @@ pub(crate) mod tests {
         let (records, node_reports) = replaced(5);
         assert_eq!(node_reports.superseded, [OLD].into());
         let view = cluster_view(&records, &node_reports).unwrap();
-        assert_eq!(view.nodes[&OLD].silent_for, view.dead_after);
+        assert_eq!(view.nodes[&OLD].unreachable_for, view.dead_after);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! Replicas move, so the descriptor that a replica was created from is not a reliable list of the
 //! others.
 //!
-//! `Hosted` is a replica on this node. Its Raft membership has one set of voters, or the old and
+//! `HostedReplica` is a replica on this node. Its Raft membership has one set of voters, or the old and
 //! the new set during a joint change. The membership's `position` is its log index, and is `None`
 //! in a replica that is still empty.
 //!
@@ -15,15 +15,15 @@
 use std::collections::BTreeSet;
 
 use holdfast_model::{NodeId, RangeDescriptor, ReplicaId, ReplicaRole};
-use holdfast_replica::{Hosted, MembershipInfo};
+use holdfast_replica::{HostedReplica, MembershipInfo};
 
 /// Returns the nodes of the other voters of a range.
-pub fn other_voters(hosted: &Hosted) -> BTreeSet<NodeId> {
+pub fn other_voters(hosted: &HostedReplica) -> BTreeSet<NodeId> {
     others(&hosted.replica.membership(), hosted.group.replica)
 }
 
 /// Returns the nodes of all voters of a range; while its members change, those that it will have.
-pub(crate) fn all_voters(hosted: &Hosted) -> BTreeSet<NodeId> {
+pub(crate) fn all_voters(hosted: &HostedReplica) -> BTreeSet<NodeId> {
     voter_nodes(hosted).pop().unwrap_or_default()
 }
 
@@ -34,7 +34,7 @@ pub(crate) fn voters_of(range: &RangeDescriptor) -> BTreeSet<NodeId> {
 }
 
 /// Returns the nodes of each set of voters of a range.
-pub(crate) fn voter_nodes(hosted: &Hosted) -> Vec<BTreeSet<NodeId>> {
+pub(crate) fn voter_nodes(hosted: &HostedReplica) -> Vec<BTreeSet<NodeId>> {
     let membership = hosted.replica.membership();
     if membership.position.is_none() && hosted.descriptor.parent_range_id != 0 {
         // The new range of a split learns its members only with its data.
@@ -49,7 +49,7 @@ pub(crate) fn voter_nodes(hosted: &Hosted) -> Vec<BTreeSet<NodeId>> {
 /// Whether a replica has a vote and keeps it. A replica that was created to bootstrap its range
 /// counts as a voter before it has a membership. One that a move adds has no vote until it is
 /// promoted.
-pub(crate) fn votes(hosted: &Hosted) -> bool {
+pub(crate) fn votes(hosted: &HostedReplica) -> bool {
     let own = hosted.group.replica;
     let created = hosted.range.replicas.iter().find(|replica| replica.id == own);
     let is_first_leader = created.is_some_and(|replica| replica.role == ReplicaRole::Voter);

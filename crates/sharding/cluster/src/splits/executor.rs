@@ -8,7 +8,7 @@
 //! leader remembers about a split is only a cache: the next leader asks the nodes again.
 //!
 //! A *range* is a shard. `Records` is this node's copy of the cluster's metadata, where the
-//! *planner*, which decides which ranges split, stores each planned split. `Hosted` is a replica on
+//! *planner*, which decides which ranges split, stores each planned split. `HostedReplica` is a replica on
 //! this node.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,7 @@ use holdfast_env::sometimes;
 use holdfast_kv::{Command, LogPosition, Operation};
 use holdfast_model::{LogIndex, NodeId, RangeDescriptor, RangeEpoch, RangeId};
 use holdfast_placement::split::{Parent, ParentStep, may_publish, parent_step};
-use holdfast_replica::Hosted;
+use holdfast_replica::HostedReplica;
 use holdfast_runtime::{Deadline, sleep, stall_point, timeout};
 use holdfast_wire::peer::v1::CreateReplicaRequest;
 use holdfast_wire::system::v1::ReplicaDescriptor;
@@ -31,7 +31,7 @@ use super::status::SplitStatus;
 use super::{eighths, writes};
 use crate::control::{ControlLoop, TaskPool, Trigger};
 use crate::keyspaces::ReplicaCreator;
-use crate::own_node::Phase;
+use crate::own_node::NodePhase;
 use crate::shared::Context;
 use crate::system_range::POLL;
 use crate::system_range::layout::Records;
@@ -73,7 +73,7 @@ struct StepInput {
     records: Arc<Records>,
     parent: RangeId,
     /// The replica that leads this side.
-    hosted: Arc<Hosted>,
+    hosted: Arc<HostedReplica>,
     cache: Arc<Mutex<SplitCache>>,
 }
 
@@ -108,10 +108,11 @@ impl SplitExecutor {
     }
 
     /// Returns the sides of planned splits that are led here, each with the parent and its leader.
-    fn led(&self, records: &Records) -> BTreeMap<Task, (RangeId, Arc<Hosted>)> {
+    fn led(&self, records: &Records) -> BTreeMap<Task, (RangeId, Arc<HostedReplica>)> {
         let mut led = BTreeMap::new();
         // `recoveries` is `None` during a recovery from a lost majority.
-        if self.context.own.phase() != Phase::Serving || self.context.own.recoveries().is_none() {
+        if self.context.own.phase() != NodePhase::Serving || self.context.own.recoveries().is_none()
+        {
             return led;
         }
         let hosted = self.context.registry.hosted();
@@ -189,7 +190,7 @@ impl SplitExecutor {
             })
         };
         match step {
-            ParentStep::Rest => Ok(()),
+            ParentStep::Idle => Ok(()),
             ParentStep::Create(nodes) => self.create(input, child, nodes).await,
             ParentStep::Propose => {
                 let is_automatic = writes::is_automatic(&record.value);
@@ -269,7 +270,7 @@ impl SplitExecutor {
     /// Publishes both halves, as the leader of the child, once that is safe.
     async fn publish(&self, input: &StepInput) -> Result<(), String> {
         let child = &input.hosted;
-        if !may_publish(child.leads(), child.replica.has_committed_since_birth()) {
+        if !may_publish(child.leads(), child.replica.has_committed_since_split()) {
             return Ok(());
         }
         let copy = child.copy(self.context.own.id());
@@ -342,7 +343,7 @@ impl ControlLoop for SplitLoop {
 
 /// Has all replicas store their count for a quota, which they do only with an entry. One that
 /// crashes during the split would otherwise replay it without the sizes of the halves.
-async fn store_counts(parent: &Hosted) {
+async fn store_counts(parent: &HostedReplica) {
     if parent.replica.reader().counted().is_some() {
         let command = Command::single(Operation::Noop(()));
         // A range that is too busy for this has other entries.

@@ -42,4 +42,4 @@ pub(crate) use commands::SplitCommands;
 pub(crate) use executor::SplitExecutor;
 pub(crate) use planner::SplitPlanner;
 pub(crate) use sampler::KeySampler;
-pub use status::{SplitFigures, SplitStatus};
+pub use status::{SplitStats, SplitStatus};

@@ -27,7 +27,7 @@ use super::failures::FailedSplits;
 use super::status::SplitStatus;
 use super::{view, writes};
 use crate::control::{ControlLoop, Trigger};
-use crate::own_node::Phase;
+use crate::own_node::NodePhase;
 use crate::shared::Context;
 use crate::shared::cluster_view::NodeReports;
 use crate::system_range::layout::Records;
@@ -102,7 +102,7 @@ impl SplitPlanner {
     /// no disaster recovery is in progress. `recoveries()` returns a counter of recoveries, or
     /// `None` during one.
     fn is_planner(&self) -> bool {
-        self.context.own.phase() == Phase::Serving
+        self.context.own.phase() == NodePhase::Serving
             && self.context.own.recoveries().is_some()
             && self.context.system_range.peek().cluster_version() >= SPLITS
             && self.context.registry.hosted().get(&RangeId(0)).is_some_and(|hosted| hosted.leads())

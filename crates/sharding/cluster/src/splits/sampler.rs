@@ -3,7 +3,7 @@
 //! A sample estimates how a split would divide the keys. The node includes it in its report, so
 //! that the planner can skip a split that would leave almost all keys in one half.
 //!
-//! A range is a shard, and `Hosted` is its replica on this node. The range's *epoch* increases with
+//! A range is a shard, and `HostedReplica` is its replica on this node. The range's *epoch* increases with
 //! each split, which outdates a sample.
 //!
 //! The *planner* decides which ranges split. The `registry` holds this node's replicas. This is a
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use holdfast_model::{ClusterMap, RangeEpoch, Splits};
 use holdfast_placement::split::size_to_sample;
-use holdfast_replica::Hosted;
+use holdfast_replica::HostedReplica;
 use holdfast_runtime::Deadline;
 
 use crate::control::{ControlLoop, Trigger};
@@ -70,7 +70,7 @@ impl ControlLoop for KeySampler {
 }
 
 /// Returns the epoch and the size of a range that is led here and may be due for a split.
-fn large(hosted: &Hosted, map: &ClusterMap) -> Option<(RangeEpoch, u64)> {
+fn large(hosted: &HostedReplica, map: &ClusterMap) -> Option<(RangeEpoch, u64)> {
     let keyspace = map.keyspace_with_id(hosted.range.keyspace)?;
     if keyspace.splits != Splits::Auto || !hosted.leads() {
         return None;

@@ -4,7 +4,7 @@
 //! *published* once the cluster map has both halves. It is *void* if it can never be applied,
 //! because the range's members have changed first.
 //!
-//! A range is a shard, and `Hosted` is its replica on this node. The range that splits is the
+//! A range is a shard, and `HostedReplica` is its replica on this node. The range that splits is the
 //! *parent*, and its *epoch* increases when it does. The *planner* of splits runs on the leader of
 //! range 0, which stores the cluster's metadata.
 
@@ -16,7 +16,7 @@ use std::time::Duration;
 use holdfast_env::lock::Mutex;
 use holdfast_model::{RangeEpoch, RangeId};
 use holdfast_placement::split::SplitWait;
-use holdfast_replica::Hosted;
+use holdfast_replica::HostedReplica;
 use holdfast_wire::system::v1::SplitRecord;
 use holdfast_wire::system::v1::split_record::Cause;
 use holdfast_wire::v1;
@@ -26,7 +26,7 @@ use crate::system_range::layout::Records;
 
 /// Statistics of splits on one node. Each split counts on one node only.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SplitFigures {
+pub struct SplitStats {
     /// Ranges led here whose split was requested and has not begun.
     pub requested: u64,
     /// Ranges led here whose split has begun and is not published.
@@ -68,14 +68,14 @@ impl SplitStatus {
     }
 
     /// Returns the statistics of splits. Cost: a pass over the records of all splits.
-    pub fn figures(&self) -> SplitFigures {
+    pub fn figures(&self) -> SplitStats {
         let (records, hosted) = (self.context.system_range.load(), self.context.registry.hosted());
         let is_led = |range: &RangeId| hosted.get(range).is_some_and(|hosted| hosted.leads());
         let led = records.splits.iter().filter(|(range, _)| is_led(range));
         let (planned, requested): (Vec<_>, Vec<_>) =
             led.partition(|(_, r)| r.value.child.is_some());
         let waiting = self.waiting.lock().len();
-        SplitFigures {
+        SplitStats {
             requested: requested.len() as u64,
             planned: planned.len() as u64,
             waiting: (waiting + self.failing.lock().len()) as u64,
@@ -111,7 +111,7 @@ impl SplitStatus {
 
     /// Returns the child of `parent` if this replica has split and the map does not show that yet,
     /// with the time since that was first seen.
-    pub(crate) fn unpublished_child(&self, parent: &Hosted) -> Option<(RangeId, Duration)> {
+    pub(crate) fn unpublished_child(&self, parent: &HostedReplica) -> Option<(RangeId, Duration)> {
         let id = parent.group.range;
         let (child, epoch) = self.planned_child(id)?;
         if parent.range_config()?.epoch < epoch {

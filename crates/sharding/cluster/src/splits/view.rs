@@ -80,7 +80,7 @@ fn keyspace(record: &KeyspaceRecord, resting: &BTreeSet<u64>) -> Option<(u64, Ke
         range_bytes: settings.range_bytes,
         ranges_requested: settings.ranges_requested,
         is_unsettled: record.creating || settings.suspended || is_replaced,
-        is_resting: resting.contains(&settings.id),
+        had_recent_round: resting.contains(&settings.id),
         ranges: BTreeMap::new(),
     };
     keyspace.splits.may_split().then_some((settings.id, keyspace))

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt};
 use holdfast_env::lock::Mutex;
-use holdfast_gateway::api::{ApiError, Items, ReadLevel, WatchItem};
+use holdfast_gateway::api::{ApiError, ApiStream, ReadLevel, WatchItem};
 use holdfast_gateway::roles::Roles;
 use holdfast_kv::{EventKind, RevisionEvents};
 use holdfast_model::{ClusterMap, RangeId, Revision};
@@ -255,7 +255,7 @@ impl ControlLoop for Arc<MetadataWatcher> {
 /// Applies the changes that make the next map; returns false if there are no more.
 async fn apply_batch(
     records: &mut Records,
-    changes: &mut Items<WatchItem>,
+    changes: &mut ApiStream<WatchItem>,
 ) -> Result<bool, ApiError> {
     let ranges = u32::try_from(records.ranges.len()).unwrap_or(u32::MAX);
     let batch_deadline =

@@ -19,7 +19,7 @@ use holdfast_wire::peer::v1::ReadMapRequest;
 use super::follow::MetadataWatcher;
 use crate::control::{ControlLoop, Trigger};
 use crate::deps::SystemDeps;
-use crate::own_node::{OwnNode, Phase};
+use crate::own_node::{NodePhase, OwnNode};
 
 /// Interval between two polls of this node's map. A map that follows range 0 lags by less.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -53,7 +53,7 @@ impl MapDiscovery {
 
     async fn fetch_newer_map(&self) -> Result<(), String> {
         let own = self.deps.map.peek().revision.0;
-        let reported = self.deps.transport.maps().into_iter().max();
+        let reported = self.deps.transport.map_revisions().into_iter().max();
         // No connected node has reported a map, or this node's watch of range 0 is not open.
         let is_cut_off = reported.is_none() || !self.metadata_watcher.is_watching();
         let is_newer = |(revision, _): &(u64, String)| *revision > own;
@@ -108,7 +108,7 @@ impl ControlLoop for MapDiscovery {
         let revision = self.deps.map.peek().revision;
         let is_unchanged = self.last_revision.replace(revision) == Some(revision);
         if is_unchanged
-            && self.own.phase() == Phase::Serving
+            && self.own.phase() == NodePhase::Serving
             && let Err(problem) = self.fetch_newer_map().await
         {
             tracing::debug!(problem, "no map from another node");

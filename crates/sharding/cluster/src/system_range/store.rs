@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use holdfast_gateway::api::{
-    ApiError, BatchWrite, BatchWriteItem, Call, Get, Items, Kv, RangeRequest, ReadLevel,
+    ApiError, ApiStream, BatchWrite, BatchWriteItem, CallContext, Get, Kv, RangeRequest, ReadLevel,
     ReadOptions, Scan, Watch, WatchItem, Write,
 };
 use holdfast_gateway::auth::Identity;
@@ -101,10 +101,10 @@ impl SystemStore {
     }
 
     /// Returns the context of one access by the cluster itself.
-    pub(crate) fn call(deadline: Deadline) -> Call {
+    pub(crate) fn call(deadline: Deadline) -> CallContext {
         let deadline = deadline.min(Deadline::after(ACCESS_TIMEOUT));
         // Not `direct`: the request may be forwarded to another node.
-        Call { identity: Identity::system(), deadline, direct: false }
+        CallContext { identity: Identity::system(), deadline, direct: false }
     }
 
     /// Reads one key, linearizably.
@@ -252,7 +252,7 @@ impl SystemStore {
     }
 
     /// Watches the changes from revision `from` on.
-    pub(crate) fn watch(&self, from: Revision) -> Items<WatchItem> {
+    pub(crate) fn watch(&self, from: Revision) -> ApiStream<WatchItem> {
         let watch = Watch {
             keyspace: SYSTEM_KEYSPACE.into(),
             key: Bytes::from_static(PREFIX),

@@ -57,7 +57,7 @@ impl ControlLoop for UserConfirmation {
         let confirmed = self.confirm_users_once(Deadline::after(interval)).await;
         if self.context.roles.is_stale(self.context.clock.monotonic()) {
             // Makes open streams check their permissions again.
-            self.context.roles.judge_again();
+            self.context.roles.recheck_streams();
         }
         if let Err(error) = confirmed {
             tracing::debug!(%error, "range 0 does not confirm the users");

@@ -75,7 +75,7 @@ impl Users {
     /// everything. It also cannot authenticate API keys and tokens before then.
     ///
     /// `peer_map_revision` is the newest revision of a map that another node has reported.
-    pub async fn know_users(&self, peer_map_revision: u64) {
+    pub async fn await_current_users(&self, peer_map_revision: u64) {
         let is_current = || self.context.map.peek().revision.0 >= peer_map_revision;
         let is_open = !self.context.map.peek().has_users && is_current();
         if self.context.own.membership().is_none() || is_open {

@@ -18,7 +18,7 @@ use holdfast_model::{RangeId, SYSTEM_KEYSPACE};
 use super::AdminService;
 use super::validation::{node_id, validate_user_keyspace};
 use crate::auth::{Access, Keys, Verb};
-use crate::types::{ApiError, Call, RequiredRole};
+use crate::types::{ApiError, CallContext, RequiredRole};
 
 /// The subject of a change, which decides who may make it and what the audit log records.
 #[derive(Clone, Copy, Debug)]
@@ -56,12 +56,12 @@ impl AdminService {
     /// permission check, except for a change of an existing keyspace.
     pub(crate) async fn allow_change(
         &self,
-        call: &Call,
+        call: &CallContext,
         scope: Scope<'_>,
         valid: Result<(), ApiError>,
     ) -> Result<(), ApiError> {
         if !matches!(scope, Scope::NewCluster) {
-            self.topology.local.admit()?;
+            self.topology.local.check_serving()?;
         }
         self.exclude_tenants(call, scope)?;
         match scope {
@@ -107,7 +107,7 @@ impl AdminService {
     }
 
     /// Refuses a tenant's own clients, which must not change their keyspace's settings or replicas.
-    fn exclude_tenants(&self, call: &Call, scope: Scope<'_>) -> Result<(), ApiError> {
+    fn exclude_tenants(&self, call: &CallContext, scope: Scope<'_>) -> Result<(), ApiError> {
         let exclude = |keyspace: &str| self.authorizer.exclude_tenants(&call.identity, keyspace);
         match scope {
             Scope::Leader(_) => Ok(()),
@@ -128,7 +128,7 @@ impl AdminService {
 
     /// Allows only administrators of the cluster to run a recovery. If this node's copy of the
     /// users is stale, the error is made permanent: without range 0, a retry cannot succeed.
-    fn administer_recovery(&self, call: &Call) -> Result<(), ApiError> {
+    fn administer_recovery(&self, call: &CallContext) -> Result<(), ApiError> {
         self.authorizer.require_cluster_admin(call).map_err(|error| match error {
             ApiError::NotReady(doubt) if self.authorizer.roles.is_stale(self.clock.monotonic()) => {
                 ApiError::FailedPrecondition(format!(
@@ -147,7 +147,11 @@ impl AdminService {
     /// that a keyspace without a quorum can still be dropped. The users of a suspended keyspace
     /// never exclude an administrator of the cluster, or a restore would lock itself out by
     /// importing them.
-    async fn administer_keyspace(&self, call: &Call, keyspace: &str) -> Result<(), ApiError> {
+    async fn administer_keyspace(
+        &self,
+        call: &CallContext,
+        keyspace: &str,
+    ) -> Result<(), ApiError> {
         let access = Access::In { keyspace, verb: Verb::Admin, keys: Keys::None };
         match self.authorizer.authorize(&call.identity, access) {
             // If its keyspace has users, a tenant's client needs their role `root`.
@@ -155,7 +159,7 @@ impl AdminService {
             Ok(()) if call.identity.is_system() || self.authorizer.roles.are_enabled() => {
                 return Ok(());
             }
-            Err(error) if !error.is_about_caller() || !self.topology.is_etcd(keyspace) => {
+            Err(error) if !error.is_auth_failure() || !self.topology.is_etcd(keyspace) => {
                 return Err(error);
             }
             _ => {}
@@ -179,7 +183,7 @@ impl AdminService {
     /// exist, belong to the cluster.
     pub(super) async fn administer_range(
         &self,
-        call: &Call,
+        call: &CallContext,
         range: RangeId,
     ) -> Result<(), ApiError> {
         match self.topology.keyspace_of_range(range).filter(|keyspace| keyspace != SYSTEM_KEYSPACE)

@@ -39,7 +39,7 @@ use crate::query::{Query, QueryResult, ReadSpec, explain_unsupported_query};
 use crate::router::Router;
 use crate::tenant_jobs::TenantJobs;
 use crate::topology::{Locator, RangeSpan, Topology};
-use crate::types::{ApiError, Call, Items, Point};
+use crate::types::{ApiError, ApiStream, CallContext, HistoryPoint};
 
 /// Maximum number of counts that a node serves at the same time.
 pub(crate) const COUNTS_MAX: usize = 16;
@@ -76,16 +76,16 @@ struct RunningCount {
 struct Cursor {
     range: RangeSpan,
     start: Bytes,
-    at: Option<Point>,
+    at: Option<HistoryPoint>,
 }
 
 impl KeyCounter {
     /// Streams the totals as they grow. Each page may take as long as `call` has left now.
     pub(crate) fn count(
         self: &Arc<Self>,
-        call: &Call,
+        call: &CallContext,
         keyspace: String,
-    ) -> Items<v1::CountKeysResponse> {
+    ) -> ApiStream<v1::CountKeysResponse> {
         let keyspace = if keyspace.is_empty() { DEFAULT_KEYSPACE.to_owned() } else { keyspace };
         let page_timeout = call.deadline.remaining();
         let (router, topology) = (self.router.clone(), self.topology.clone());
@@ -150,13 +150,13 @@ fn run_in_task(
 impl RunningCount {
     /// Returns the context for one read. It has the cluster's own identity: the caller needs no
     /// permission for the keys, and a count must not use up the keyspace's rate limit.
-    fn call(&self) -> Call {
+    fn call(&self) -> CallContext {
         let deadline = Deadline::after(self.page_timeout);
         // `direct: false` allows forwarding to other nodes.
-        Call { identity: Identity::system(), deadline, direct: false }
+        CallContext { identity: Identity::system(), deadline, direct: false }
     }
 
-    fn totals(self: Arc<Self>, ranges: Vec<RangeSpan>) -> Items<v1::CountKeysResponse> {
+    fn totals(self: Arc<Self>, ranges: Vec<RangeSpan>) -> ApiStream<v1::CountKeysResponse> {
         let mut ranges_left = ranges.len();
         let mut totals = v1::CountKeysResponse::default();
         let pages = stream::iter(ranges).map(move |range| self.clone().pages(range).boxed());
@@ -207,7 +207,7 @@ impl RunningCount {
     }
 
     /// Reads one page, and returns it with the point at which it was read.
-    async fn page(&self, cursor: Cursor) -> Result<(SizePage, Point), ApiError> {
+    async fn page(&self, cursor: Cursor) -> Result<(SizePage, HistoryPoint), ApiError> {
         let call = self.call();
         let locator = Locator::RangeSpan { keyspace: &self.keyspace, range_span: cursor.range };
         let query = Query::Size(cursor.start);
@@ -242,7 +242,7 @@ mod tests {
         Elsewhere { entries, ..Elsewhere::default() }
     }
 
-    fn count(gateway: &Gateway) -> Items<v1::CountKeysResponse> {
+    fn count(gateway: &Gateway) -> ApiStream<v1::CountKeysResponse> {
         gateway.count_keys(&call(), v1::CountKeysRequest::default())
     }
 

@@ -17,7 +17,7 @@ use super::AdminService;
 use super::validation::validate_user_keyspace;
 use crate::auth::{Access, Identity, Keys, Verb};
 use crate::limits::at_most;
-use crate::types::{ApiError, Call};
+use crate::types::{ApiError, CallContext};
 
 /// Maximum number of keyspaces that a request can name.
 const KEYSPACES_MAX: usize = 1_024;
@@ -40,7 +40,7 @@ impl AdminService {
     /// Serves [`crate::api::Gateway::cut`].
     pub(crate) async fn cut(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: v1::CutRequest,
     ) -> Result<v1::CutResponse, ApiError> {
         self.allow_backup_of(call, &request.keyspaces)?;
@@ -55,7 +55,7 @@ impl AdminService {
     /// Serves [`crate::api::Gateway::release_marks`].
     pub(crate) async fn release_marks(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: v1::ReleaseMarksRequest,
     ) -> Result<v1::ReleaseMarksResponse, ApiError> {
         self.allow_backup_of(call, &request.keyspaces)?;
@@ -67,10 +67,10 @@ impl AdminService {
     /// Serves [`crate::api::Gateway::claim_schedule`].
     pub(crate) async fn claim_schedule(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: v1::ClaimScheduleRequest,
     ) -> Result<v1::ClaimScheduleResponse, ApiError> {
-        self.topology.local.admit()?;
+        self.topology.local.check_serving()?;
         self.authorizer.authorize(&call.identity, Access::ScheduleBackups)?;
         let now_ms = millis(self.clock.wall());
         validate_claim(&request, now_ms)?;
@@ -81,10 +81,10 @@ impl AdminService {
     /// Serves [`crate::api::Gateway::update_schedule`].
     pub(crate) async fn update_schedule(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: v1::UpdateScheduleRequest,
     ) -> Result<v1::UpdateScheduleResponse, ApiError> {
-        self.topology.local.admit()?;
+        self.topology.local.check_serving()?;
         self.authorizer.authorize(&call.identity, Access::ScheduleBackups)?;
         schedule_name(&request.name)?;
         let v1::UpdateScheduleRequest { store, failure, damage, .. } = &request;
@@ -96,21 +96,21 @@ impl AdminService {
 
     /// Returns `call` with the cluster's own identity if its user may back up all keyspaces, so
     /// that it can manage every schedule. Any other user is limited to its own schedules.
-    fn as_schedule_owner(&self, call: &Call) -> Call {
+    fn as_schedule_owner(&self, call: &CallContext) -> CallContext {
         let all = Access::In { keyspace: "*", verb: Verb::Backup, keys: Keys::None };
         let identity = match self.authorizer.authorize(&call.identity, all) {
             Ok(_) => Identity::system(),
             Err(_) => call.identity.clone(),
         };
-        Call { identity, ..call.clone() }
+        CallContext { identity, ..call.clone() }
     }
 
     /// Serves [`crate::api::Gateway::list_schedules`].
     pub(crate) async fn list_schedules(
         &self,
-        call: &Call,
+        call: &CallContext,
     ) -> Result<v1::ListSchedulesResponse, ApiError> {
-        self.topology.local.admit()?;
+        self.topology.local.check_serving()?;
         self.authorizer.authorize(&call.identity, Access::Observe)?;
         self.cluster.list_schedules(call, v1::ListSchedulesRequest {}).await
     }
@@ -118,10 +118,10 @@ impl AdminService {
     /// Serves [`crate::api::Gateway::forget_schedule`].
     pub(crate) async fn forget_schedule(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: v1::ForgetScheduleRequest,
     ) -> Result<v1::ForgetScheduleResponse, ApiError> {
-        self.topology.local.admit()?;
+        self.topology.local.check_serving()?;
         self.authorizer.require_cluster_admin(call)?;
         schedule_name(&request.name)?;
         self.topology.require_backups("a backup schedule")?;
@@ -129,8 +129,8 @@ impl AdminService {
     }
 
     /// Checks that the caller may back up each of `keyspaces`, or all if there are none.
-    fn allow_backup_of(&self, call: &Call, keyspaces: &[String]) -> Result<(), ApiError> {
-        self.topology.local.admit()?;
+    fn allow_backup_of(&self, call: &CallContext, keyspaces: &[String]) -> Result<(), ApiError> {
+        self.topology.local.check_serving()?;
         let permit = |keyspace: &str| {
             let access = Access::In { keyspace, verb: Verb::Backup, keys: Keys::None };
             self.authorizer.authorize(&call.identity, access)

@@ -17,22 +17,25 @@ use crate::auth::{Access, Identity};
 use crate::disk::ReadKind;
 use crate::local::{Leadership, leader_lost};
 use crate::map_feed::MapUpdate;
-use crate::types::{ApiError, Call, Items, RequiredRole};
+use crate::types::{ApiError, ApiStream, CallContext, RequiredRole};
 
 impl AdminService {
     /// Returns this node's copy of the map, which may lag.
-    pub(crate) fn map(&self, call: &Call) -> Result<Arc<ClusterMap>, ApiError> {
+    pub(crate) fn map(&self, call: &CallContext) -> Result<Arc<ClusterMap>, ApiError> {
         let map = self.map_for(&call.identity, self.topology.map.load())?;
         if map.cluster.0 == 0 {
             // Cluster ID 0 means not bootstrapped. This check reports what the node is waiting for.
-            self.topology.local.admit()?;
+            self.topology.local.check_serving()?;
             return Err(ApiError::NotReady("this node does not belong to a cluster yet".into()));
         }
         Ok(map)
     }
 
     /// Returns the map with every change that was acknowledged before the request.
-    pub(crate) async fn current_map(&self, call: &Call) -> Result<Arc<ClusterMap>, ApiError> {
+    pub(crate) async fn current_map(
+        &self,
+        call: &CallContext,
+    ) -> Result<Arc<ClusterMap>, ApiError> {
         // A caller that may not see the map must not cause a read of range 0.
         self.map(call)?;
         self.cluster.catch_up(call).await?;
@@ -55,9 +58,9 @@ impl AdminService {
     /// Streams the map, and then each change: as a difference if `with_differences`, or else whole.
     pub(crate) fn watch_map(
         self: &Arc<Self>,
-        call: &Call,
+        call: &CallContext,
         with_differences: bool,
-    ) -> Items<MapUpdate> {
+    ) -> ApiStream<MapUpdate> {
         // Limits the map streams of each tenant (an etcd keyspace with its own CA).
         let job_permit = match self.jobs.map_stream(call.identity.tenant()) {
             Ok(job_permit) => job_permit,
@@ -103,7 +106,7 @@ impl AdminService {
     }
 
     /// Returns the state of this node, its replicas and the peers that it reaches.
-    pub(crate) fn status(&self, call: &Call) -> Result<v1::StatusResponse, ApiError> {
+    pub(crate) fn status(&self, call: &CallContext) -> Result<v1::StatusResponse, ApiError> {
         self.authorizer.authorize(&call.identity, Access::Observe)?;
         Ok(self.status_for(&call.identity, self.known_status()))
     }
@@ -111,7 +114,7 @@ impl AdminService {
     /// Fetches the status of `node` over the peer port; 0 stands for this node.
     pub(crate) async fn status_of(
         &self,
-        call: &Call,
+        call: &CallContext,
         node: NodeId,
     ) -> Result<v1::StatusResponse, ApiError> {
         if node == NodeId(0) || node == self.topology.local.node() {
@@ -154,7 +157,7 @@ impl AdminService {
     }
 
     /// Serves [`crate::api::Gateway::moves`].
-    pub(crate) fn moves(&self, call: &Call) -> Result<v1::MovesResponse, ApiError> {
+    pub(crate) fn moves(&self, call: &CallContext) -> Result<v1::MovesResponse, ApiError> {
         let who = &call.identity;
         self.authorizer.authorize(who, Access::Observe)?;
         let mut moves = self.cluster.moves();
@@ -171,17 +174,17 @@ impl AdminService {
     /// Serves [`crate::api::Gateway::hot_keys`].
     pub(crate) fn hot_keys(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: v1::HotKeysRequest,
     ) -> Result<v1::HotKeysResponse, ApiError> {
-        self.topology.local.admit()?;
+        self.topology.local.check_serving()?;
         self.allow_admin_read(call, "hot_keys")?;
         Ok(self.hot_keys_for(call, request.history))
     }
 
     /// Returns the hot keys of this node, except those of keyspaces with users that the caller does
     /// not administer. `with_history` adds the request counts of the last hour.
-    fn hot_keys_for(&self, call: &Call, with_history: bool) -> v1::HotKeysResponse {
+    fn hot_keys_for(&self, call: &CallContext, with_history: bool) -> v1::HotKeysResponse {
         let v1::HotKeysResponse { mut keys, ranges, minutes, .. } =
             self.hot_keys.report(with_history);
         let map = self.topology.map.peek();
@@ -212,10 +215,10 @@ impl AdminService {
     /// Serves [`crate::api::Gateway::state_hash`].
     pub(crate) async fn state_hash(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: v1::StateHashRequest,
     ) -> Result<v1::StateHashResponse, ApiError> {
-        self.topology.local.admit()?;
+        self.topology.local.check_serving()?;
         let range = RangeId(request.range_id);
         self.authorizer.allow_range(call, range)?;
         let Some(replica) = self.topology.local.replica(range) else {
@@ -241,11 +244,15 @@ impl AdminService {
     }
 
     /// Serves [`crate::api::Gateway::check`].
-    pub(crate) fn check(self: &Arc<Self>, call: &Call, range: RangeId) -> Items<v1::CheckResponse> {
+    pub(crate) fn check(
+        self: &Arc<Self>,
+        call: &CallContext,
+        range: RangeId,
+    ) -> ApiStream<v1::CheckResponse> {
         let service = self.clone();
         let call = call.clone();
         let begun = async move {
-            service.topology.local.admit()?;
+            service.topology.local.check_serving()?;
             service.administer_range(&call, range).await?;
             if !service.topology.map.peek().ranges.contains_key(&range) {
                 return Err(ApiError::Invalid(format!("range {} does not exist", range.0)));

@@ -21,7 +21,7 @@ use crate::meter::Meter;
 use crate::permissions::Authorizer;
 use crate::tenant_jobs::TenantJobs;
 use crate::topology::Topology;
-use crate::types::{ApiError, Call, ClusterAdmin, Observer};
+use crate::types::{ApiError, CallContext, ClusterAdmin, Observer};
 
 pub(crate) use changes::Scope;
 pub(crate) use counting::{COUNTS_MAX, KeyCounter};
@@ -54,7 +54,7 @@ pub(crate) struct AdminService {
 
 impl AdminService {
     /// Authorizes a read of data that only administrators may see. Rejections are audited.
-    fn allow_admin_read(&self, call: &Call, method: &'static str) -> Result<(), ApiError> {
+    fn allow_admin_read(&self, call: &CallContext, method: &'static str) -> Result<(), ApiError> {
         self.auditor.record_if_denied(call, method, self.authorizer.require_cluster_admin(call))
     }
 }

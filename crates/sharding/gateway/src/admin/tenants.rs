@@ -13,14 +13,18 @@ use super::AdminService;
 use super::validation::validate_user_keyspace;
 use crate::origin::name_of;
 use crate::roles::{check_tenant_size, settings_of};
-use crate::types::{ApiError, Call};
+use crate::types::{ApiError, CallContext};
 
 /// The first cluster version with tenants.
 const TENANTS_VERSION: u32 = 6;
 
 impl AdminService {
     /// Checks a tenant that is created or changed.
-    pub(super) async fn check_put(&self, call: &Call, put: &PutTenant) -> Result<(), ApiError> {
+    pub(super) async fn check_put(
+        &self,
+        call: &CallContext,
+        put: &PutTenant,
+    ) -> Result<(), ApiError> {
         let tenant = put.tenant.clone().unwrap_or_default();
         self.check_tenant(&tenant)?;
         // A revision means that the tenant exists. Its credentials can be changed even if its

@@ -18,24 +18,25 @@ use holdfast_wire::v1::{self, LoginResponse};
 
 use super::AdminService;
 use crate::audit::{Class, Steps};
-use crate::auth::{Access, Keys, NODE_USER, Proof, Verb};
+use crate::auth::{Access, AuthMethod, Keys, NODE_USER, Verb};
 use crate::limits::at_most;
 use crate::permissions::OWNERS_VERSION;
 use crate::roles::{
-    Drawn, ExportedUsers, LOGIN_TTL, NewKey, apply, check_administrator, export, id_in, listed,
+    ChangeInputs, ExportedUsers, LOGIN_TTL, NewKey, api_key_id, apply, check_administrator, export,
+    listed,
 };
-use crate::types::{ApiError, Call, Password, Reply};
+use crate::types::{ApiError, ApiFuture, CallContext, Password};
 use crate::users::PASSWORD_BYTES;
 
 impl AdminService {
     /// Serves [`crate::api::Gateway::login`].
     pub(crate) async fn login(
         &self,
-        call: &Call,
+        call: &CallContext,
         name: &str,
         password: Password,
     ) -> Result<LoginResponse, ApiError> {
-        self.topology.local.admit()?;
+        self.topology.local.check_serving()?;
         let token =
             self.authorizer.log_in_to_cluster(call, name, &password).await?.ok_or_else(|| {
                 ApiError::Unauthenticated("the user name or password is incorrect".into())
@@ -46,12 +47,14 @@ impl AdminService {
 
     /// Returns a new token for an administrator who has just run a disaster recovery, if that has
     /// replaced the signing key and so invalidated its old token.
-    pub(crate) fn replace_token(&self, call: &Call) -> Option<LoginResponse> {
+    pub(crate) fn replace_token(&self, call: &CallContext) -> Option<LoginResponse> {
         let who = &call.identity;
         let rules = self.authorizer.roles.rules();
-        let rules = rules.as_deref().filter(|rules| !rules.is_proven(who))?;
+        let rules = rules.as_deref().filter(|rules| !rules.is_authenticated(who))?;
         // A user that was lost with the data of range 0 has no roles.
-        if !matches!(who.proof(), Proof::Token(_)) || rules.roles_of(who.name()).is_empty() {
+        if !matches!(who.auth_method(), AuthMethod::Token(_))
+            || rules.roles_of(who.name()).is_empty()
+        {
             return None;
         }
         let token = rules.token_for(who.name(), self.clock.wall(), &*self.entropy)?;
@@ -60,7 +63,7 @@ impl AdminService {
     }
 
     /// Serves [`crate::api::Gateway::token_of_node`].
-    pub(crate) fn token_of_node(&self, call: &Call) -> Result<Option<String>, ApiError> {
+    pub(crate) fn token_of_node(&self, call: &CallContext) -> Result<Option<String>, ApiError> {
         self.authorizer.require_cluster_admin(call)?;
         let rules = self.authorizer.cluster_rules(&call.identity)?;
         let wall = self.clock.wall();
@@ -69,7 +72,7 @@ impl AdminService {
     }
 
     /// Serves [`crate::api::Gateway::whoami`].
-    pub(crate) fn whoami(&self, call: &Call, keyspace: &str) -> v1::WhoamiResponse {
+    pub(crate) fn whoami(&self, call: &CallContext, keyspace: &str) -> v1::WhoamiResponse {
         let who = &call.identity;
         let rules = self.authorizer.roles.rules();
         // `Observe` is the permission to view the cluster's map and status.
@@ -82,7 +85,7 @@ impl AdminService {
         v1::WhoamiResponse {
             enabled: self.authorizer.roles.are_enabled(),
             user: user.to_owned(),
-            proof: if user.is_empty() { "" } else { who.proof().kind() }.to_owned(),
+            auth_method: if user.is_empty() { "" } else { who.auth_method().kind() }.to_owned(),
             roles: rules.as_deref().map(|rules| rules.roles_of(who.name())).unwrap_or_default(),
             administers: self.authorizer.require_cluster_admin(call).is_ok(),
             permission: (!keyspace.is_empty()).then(|| self.permission(call, keyspace)),
@@ -91,7 +94,7 @@ impl AdminService {
     }
 
     /// Returns what the rules of the cluster allow the caller to do with all keys of `keyspace`.
-    fn permission(&self, call: &Call, keyspace: &str) -> v1::Permission {
+    fn permission(&self, call: &CallContext, keyspace: &str) -> v1::Permission {
         let all = Keys::Interval { start: &Bytes::new(), end: &Bytes::new() };
         let may = |verb, keys| {
             self.authorizer.authorize(&call.identity, Access::In { keyspace, verb, keys }).is_ok()
@@ -109,9 +112,12 @@ impl AdminService {
     }
 
     /// Serves [`crate::api::Gateway::list_users`].
-    pub(crate) fn list_users<'a>(&'a self, call: &'a Call) -> Reply<'a, v1::ListUsersResponse> {
+    pub(crate) fn list_users<'a>(
+        &'a self,
+        call: &'a CallContext,
+    ) -> ApiFuture<'a, v1::ListUsersResponse> {
         async move {
-            self.topology.local.admit()?;
+            self.topology.local.check_serving()?;
             self.allow_admin_read(call, "list_users")?;
             // The local rules may lag, so check the caller against the current users too. A refusal
             // goes to the audit log.
@@ -129,10 +135,10 @@ impl AdminService {
     /// Serves [`crate::api::Gateway::change_users`].
     pub(crate) async fn change_users(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: v1::ChangeUsersRequest,
     ) -> Result<v1::ChangeUsersResponse, ApiError> {
-        self.topology.local.admit()?;
+        self.topology.local.check_serving()?;
         self.authorizer.require_cluster_admin(call)?;
         let change = request
             .change
@@ -176,10 +182,10 @@ impl AdminService {
     /// Serves [`crate::api::Gateway::export_users`].
     pub(crate) async fn export_users(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: v1::ExportUsersRequest,
     ) -> Result<v1::ExportUsersResponse, ApiError> {
-        self.topology.local.admit()?;
+        self.topology.local.check_serving()?;
         let access = Access::In { keyspace: "*", verb: Verb::Backup, keys: Keys::None };
         self.authorizer.authorize(&call.identity, access)?;
         let record = match request.salvage {
@@ -196,10 +202,10 @@ impl AdminService {
     /// Serves [`crate::api::Gateway::import_users`].
     pub(crate) async fn import_users(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: v1::ImportUsersRequest,
     ) -> Result<v1::ImportUsersResponse, ApiError> {
-        self.topology.local.admit()?;
+        self.topology.local.check_serving()?;
         self.authorizer.require_cluster_admin(call)?;
         self.topology.require_backups("importing users")?;
         let users = ExportedUsers::parse(&request.content)?;
@@ -228,9 +234,9 @@ impl AdminService {
         Ok(std::mem::take(&mut *response.lock()))
     }
 
-    fn generate_inputs(&self, call: &Call, password_hash: Bytes) -> Drawn {
-        Drawn {
-            token_key: self.authorizer.draw_token_key(),
+    fn generate_inputs(&self, call: &CallContext, password_hash: Bytes) -> ChangeInputs {
+        ChangeInputs {
+            token_key: self.authorizer.generate_token_key(),
             password_hash,
             key: NewKey::draw(&*self.entropy),
             now_ms: millis(self.clock.wall()),
@@ -251,9 +257,9 @@ pub(crate) fn steps_of(change: Option<&Change>) -> Steps {
     match permission.filter(|permission| !permission.prefix.is_empty()) {
         Some(permission) => {
             let Interval { start, end } = Interval::prefix(&permission.prefix);
-            Steps::Scoped(Class::Admin, method, target, start, end)
+            Steps::ScopedAction(Class::Admin, method, target, start, end)
         }
-        None => Steps::Whole(Class::Admin, method, target),
+        None => Steps::Action(Class::Admin, method, target),
     }
 }
 
@@ -275,7 +281,7 @@ fn describe_change(change: Option<&Change>) -> (&'static str, String) {
         Some(Change::Grant(grant)) => ("grant_permission", describe_permission(grant)),
         Some(Change::Revoke(revoke)) => ("revoke_permission", describe_permission(revoke)),
         Some(Change::AddKey(key)) => ("add_key", of_user(&key.user)),
-        Some(Change::DeleteKey(given)) => ("delete_key", format!("key {}", id_in(given))),
+        Some(Change::DeleteKey(given)) => ("delete_key", format!("key {}", api_key_id(given))),
         Some(Change::RenewTokenKey(_)) => ("renew_token_key", String::new()),
         Some(Change::PutTenant(put)) => {
             let name = put.tenant.as_ref().map_or("", |tenant| &tenant.name);
@@ -323,7 +329,8 @@ mod tests {
             ..v1::Permission::default()
         };
         let grant = v1::RolePermission { role: "clerk".to_owned(), permission: Some(permission) };
-        let Steps::Scoped(_, method, target, start, end) = steps_of(Some(&Change::Grant(grant)))
+        let Steps::ScopedAction(_, method, target, start, end) =
+            steps_of(Some(&Change::Grant(grant)))
         else {
             panic!("its prefix is not told as keys are")
         };

@@ -9,14 +9,14 @@ use holdfast_wire::v1;
 use super::BackupService;
 use crate::auth::Identity;
 use crate::backup_messages::PageQuery;
-use crate::types::{ApiError, Call, RequiredRole};
+use crate::types::{ApiError, CallContext, RequiredRole};
 
 impl BackupService {
     /// Returns all users and roles of `keyspace` to one of its administrators. Serves
     /// [`crate::api::Gateway::etcd_auth_set`].
     pub(crate) async fn etcd_auth(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
     ) -> Result<v1::EtcdAuth, ApiError> {
         // Checks that the caller may use the keyspace.
@@ -34,7 +34,7 @@ impl BackupService {
             ..v1::BackupReadRequest::default()
         })?;
         // The caller is authorized by now, so read with the node's own identity.
-        let system = Call { identity: Identity::system(), ..call.clone() };
+        let system = CallContext { identity: Identity::system(), ..call.clone() };
         // Reads from this node's replica if it has one, and otherwise from another node.
         let page = if self.topology.require_local_voter(range).is_ok() {
             // Epoch 0 accepts the replica however often its range has split.

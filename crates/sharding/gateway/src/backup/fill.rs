@@ -27,7 +27,7 @@ use crate::auth::{Access, Keys, Verb};
 use crate::backup_messages::{self, REVISION_MAX};
 use crate::convert;
 use crate::topology::{Locator, unknown_range};
-use crate::types::{ApiError, ApiResponse, Call, Fill, RangeRequest};
+use crate::types::{ApiError, ApiResponse, CallContext, Fill, RangeRequest};
 
 /// The start of the cursor of a migration from etcd.
 const MIGRATION_CURSOR: &[u8] = b"etcd";
@@ -36,11 +36,11 @@ impl BackupService {
     /// Serves [`crate::api::Gateway::fill`].
     pub(crate) async fn fill(
         &self,
-        call: &Call,
+        call: &CallContext,
         range: RangeId,
         fill: Fill,
     ) -> Result<v1::FillResponse, ApiError> {
-        self.topology.local.admit()?;
+        self.topology.local.check_serving()?;
         self.allow_fill(call, range).await?;
         self.topology.require_backups("suspending or filling a range")?;
         // The cluster map is updated first, so that a keyspace never serves clients while backups
@@ -56,7 +56,7 @@ impl BackupService {
                 if !request.versions.is_empty() {
                     self.check_disk_space(range)?;
                 }
-                backup_messages::import(request, || self.authorizer.draw_token_key())?.into()
+                backup_messages::import(request, || self.authorizer.generate_token_key())?.into()
             }
             Fill::Advance { above } => self.advance(call, range, above).await?.into(),
             Fill::Resume => Resume { order: 0 }.into(),
@@ -112,7 +112,7 @@ impl BackupService {
     /// Returns the command that advances `range` past `above`.
     async fn advance(
         &self,
-        call: &Call,
+        call: &CallContext,
         range: RangeId,
         mut above: u64,
     ) -> Result<Advance, ApiError> {
@@ -141,7 +141,7 @@ impl BackupService {
     /// then drop it without the permission of its own users.
     async fn mark_keyspace(
         &self,
-        call: &Call,
+        call: &CallContext,
         range: RangeId,
         is_suspended: bool,
     ) -> Result<(), ApiError> {
@@ -153,7 +153,7 @@ impl BackupService {
     }
 
     /// Checks that `range` exists, and that the rules of the cluster let the caller administer it.
-    async fn allow_fill(&self, call: &Call, range: RangeId) -> Result<(), ApiError> {
+    async fn allow_fill(&self, call: &CallContext, range: RangeId) -> Result<(), ApiError> {
         self.authorizer.authorize(&call.identity, Access::Observe)?;
         if range == RangeId(0) {
             return Err(system_range());
@@ -175,10 +175,10 @@ impl BackupService {
     /// Serves [`crate::api::Kv::command_range`].
     pub(crate) async fn command_range(
         &self,
-        call: &Call,
+        call: &CallContext,
         RangeRequest { range, operation }: RangeRequest,
     ) -> Result<ApiResponse<kv::Outcome>, ApiError> {
-        self.topology.local.admit()?;
+        self.topology.local.check_serving()?;
         if !call.identity.is_system() {
             return Err(ApiError::PermissionDenied);
         }

@@ -25,7 +25,7 @@ use crate::memory::ResponseMemory;
 use crate::permissions::Authorizer;
 use crate::router::Router;
 use crate::topology::{BACKUPS_VERSION, Topology, no_keyspace};
-use crate::types::{ApiError, BackupPage, Call, ClusterAdmin};
+use crate::types::{ApiError, BackupPage, CallContext, ClusterAdmin};
 
 /// Maximum number of pages that a node reads at a time. A page counts until memory is reserved for
 /// its response.
@@ -51,10 +51,10 @@ impl BackupService {
     /// stored in its replicas.
     pub(crate) async fn read(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: v1::BackupReadRequest,
     ) -> Result<BackupPage, ApiError> {
-        self.topology.local.admit()?;
+        self.topology.local.check_serving()?;
         let keyspace = self.keyspace(call, KeyspaceId(request.keyspace_id)).await?;
         if keyspace == SYSTEM_KEYSPACE {
             return Err(system_range());
@@ -73,13 +73,13 @@ impl BackupService {
         backup_messages::check_sendable(&page)?;
         // Reserve memory until the response is sent. The empty keyspace name charges it to no
         // keyspace's share of that memory.
-        let held = self.memory.hold_answer("", page.encoded_len(), call.deadline).await?;
+        let held = self.memory.reserve_response("", page.encoded_len(), call.deadline).await?;
         Ok(BackupPage { page, held })
     }
 
     /// Returns the name of a keyspace. Range 0 is consulted if this node's cached list of keyspaces
     /// lacks it.
-    async fn keyspace(&self, call: &Call, id: KeyspaceId) -> Result<String, ApiError> {
+    async fn keyspace(&self, call: &CallContext, id: KeyspaceId) -> Result<String, ApiError> {
         if let Some(name) = self.topology.keyspace_with_id(id) {
             return Ok(name);
         }

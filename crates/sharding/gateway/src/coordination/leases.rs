@@ -26,7 +26,8 @@ use crate::memory::ResponseReservation;
 use crate::query::{LeasesQuery, Query, QueryResult, ReadSpec, query_limit};
 use crate::topology::{Locator, keyspace_of};
 use crate::types::{
-    ApiError, ApiResponse, Call, LeaseGrant, LeaseRemaining, LeaseState, ListedLease, SessionTag,
+    ApiError, ApiResponse, CallContext, LeaseGrant, LeaseRemaining, LeaseState, ListedLease,
+    SessionTag,
 };
 
 /// Maximum number of attempts to generate a lease id that does not exist yet.
@@ -37,7 +38,7 @@ const OWNERS_VERSION: u32 = 5;
 impl CoordinationService {
     pub(crate) async fn lease_grant(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: LeaseGrant,
     ) -> Result<ApiResponse<kv::LeaseOutcome>, ApiError> {
         self.admission.check_access(call, &request.keyspace).await?;
@@ -84,7 +85,7 @@ impl CoordinationService {
     /// since, the retry must still get that lease, and not an error about the missing key.
     async fn stored_grant_result(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: &LeaseGrant,
     ) -> Result<Option<ApiResponse<kv::LeaseOutcome>>, ApiError> {
         // Without a key, clients use their session in the range that owns the hash of the empty
@@ -171,7 +172,7 @@ impl CoordinationService {
     /// Renews leases of one range, and returns one result for each.
     pub(crate) async fn lease_renew(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         ids: &[LeaseId],
     ) -> Result<ApiResponse<Vec<LeaseRemaining>>, ApiError> {
@@ -195,14 +196,19 @@ impl CoordinationService {
     }
 
     /// Returns the range of a lease, if the caller may know it.
-    pub(crate) fn lease_range(&self, call: &Call, keyspace: &str, id: LeaseId) -> Option<RangeId> {
+    pub(crate) fn lease_range(
+        &self,
+        call: &CallContext,
+        keyspace: &str,
+        id: LeaseId,
+    ) -> Option<RangeId> {
         self.authorizer.allow(call, Verb::Write, keyspace, Keys::None).ok()?;
         self.topology.routes().lookup(keyspace, id.position()).ok().map(|range| range.id)
     }
 
     pub(crate) async fn lease_revoke(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         id: LeaseId,
         session: Option<SessionTag>,
@@ -222,7 +228,7 @@ impl CoordinationService {
 
     pub(crate) async fn lease_get(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         id: LeaseId,
         keys: bool,
@@ -243,7 +249,7 @@ impl CoordinationService {
             let bytes = value.iter().flat_map(|lease| &lease.keys).map(Bytes::len).sum();
             let held = match reservation.take() {
                 Some(reservation) => Ok(Some(reservation.keep(bytes))),
-                None => self.memory.hold_read(keyspace, bytes),
+                None => self.memory.try_reserve_read(keyspace, bytes),
             };
             if let Ok(held) = held {
                 if let Some(lease) = &mut value {
@@ -253,13 +259,13 @@ impl CoordinationService {
             }
             drop(value);
             reservation = Some(Box::pin(self.memory.reserve_read(keyspace, call.deadline)).await?);
-            spec.is_admitted = true;
+            spec.passed_rate_limit = true;
         }
     }
 
     pub(crate) async fn lease_list(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         after: LeaseId,
         limit: usize,

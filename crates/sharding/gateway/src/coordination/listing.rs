@@ -23,7 +23,8 @@ use crate::query::{
 };
 use crate::router::fan_out;
 use crate::types::{
-    ApiError, ApiResponse, Call, LeaseRemaining, ListedLease, ListedLock, ListedLocks, LockList,
+    ApiError, ApiResponse, CallContext, LeaseRemaining, ListedLease, ListedLock, ListedLocks,
+    LockList,
 };
 
 /// Minimum number of locks that are requested from each range.
@@ -35,7 +36,7 @@ impl CoordinationService {
     /// Lists up to `limit` held locks whose names have `prefix` and follow `after`.
     pub(crate) async fn lock_list(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: LockList,
     ) -> Result<ApiResponse<ListedLocks>, ApiError> {
         self.admission.check_access(call, &request.keyspace).await?;
@@ -77,7 +78,7 @@ impl CoordinationService {
     /// Lists up to `limit` leases with IDs above `after`, and returns whether more may follow.
     pub(crate) async fn lease_list_of_all(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         after: LeaseId,
         limit: usize,

@@ -29,8 +29,8 @@ use crate::lock_owners::{NOBODY, marked, shown};
 use crate::query::{Query, QueryResult, lock_outcome};
 use crate::topology::Locator;
 use crate::types::{
-    ApiError, ApiResponse, Call, LockAcquire, LockAcquired, LockKeepAlive, LockName, LockRelease,
-    ReadOptions,
+    ApiError, ApiResponse, CallContext, LockAcquire, LockAcquired, LockKeepAlive, LockName,
+    LockRelease, ReadOptions,
 };
 
 /// The first cluster version in which owners have marks. Earlier nodes could not renew such a lock.
@@ -39,7 +39,7 @@ const MARKS_VERSION: u32 = 5;
 impl CoordinationService {
     fn locator_of_lock<'a>(
         &self,
-        call: &Call,
+        call: &CallContext,
         lock: &'a LockName,
     ) -> Result<Locator<'a>, ApiError> {
         lock_name(&lock.name)?;
@@ -49,11 +49,11 @@ impl CoordinationService {
 
     pub(crate) async fn lock_acquire(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: LockAcquire,
     ) -> Result<ApiResponse<LockAcquired>, ApiError> {
         // The wait for the lock may be unlimited, but the access check has a normal deadline.
-        let step = Call { deadline: step_deadline(call.deadline), ..call.clone() };
+        let step = CallContext { deadline: step_deadline(call.deadline), ..call.clone() };
         // `check_access` checks that the keyspace exists, and that the caller may use it.
         self.admission.check_access(&step, &request.lock.keyspace).await?;
         limits::ttl(request.ttl_ms)?;
@@ -77,8 +77,8 @@ impl CoordinationService {
             lock_outcome(self.router.execute_operation(call, locator, None, operation).await?)?
         };
         let token = match lock.standing {
-            kv::LockStanding::Held { token } => token.0,
-            kv::LockStanding::Waiting { .. } | kv::LockStanding::Absent => 0,
+            kv::LockOwnerStatus::Held { token } => token.0,
+            kv::LockOwnerStatus::Waiting { .. } | kv::LockOwnerStatus::Absent => 0,
         };
         let state = shown(&request.lock.name, lock.state, user);
         Ok(ApiResponse { header, value: LockAcquired { token, state } })
@@ -86,7 +86,7 @@ impl CoordinationService {
 
     pub(crate) async fn lock_keep_alive(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: LockKeepAlive,
     ) -> Result<ApiResponse<u64>, ApiError> {
         self.admission.check_access(call, &request.lock.keyspace).await?;
@@ -98,14 +98,14 @@ impl CoordinationService {
             lock_outcome(self.router.execute_operation(call, locator, None, operation).await?)?;
         let left = lock.expires_at_ms.saturating_sub(header.clock_ms);
         match lock.standing {
-            kv::LockStanding::Absent => Err(ApiError::LockNotHeld),
+            kv::LockOwnerStatus::Absent => Err(ApiError::LockNotHeld),
             _ => Ok(ApiResponse { header, value: left }),
         }
     }
 
     pub(crate) async fn lock_release(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: LockRelease,
     ) -> Result<ApiResponse<bool>, ApiError> {
         self.admission.check_access(call, &request.lock.keyspace).await?;
@@ -125,7 +125,7 @@ impl CoordinationService {
 
     pub(crate) async fn lock_inspect(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         name: Bytes,
         read: ReadOptions,

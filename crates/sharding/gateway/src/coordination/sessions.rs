@@ -14,15 +14,17 @@ use holdfast_kv::command::SessionOpen;
 use super::CoordinationService;
 use crate::auth::{Keys, Verb};
 use crate::topology::Locator;
-use crate::types::{ApiError, ApiResponse, Call, Header, SessionFor, SessionOf, SessionSubject};
+use crate::types::{
+    ApiError, ApiResponse, CallContext, Header, SessionByKey, SessionInRange, SessionSubject,
+};
 
 impl CoordinationService {
     /// Opens, renews or closes a session, as `operation` says. Returns the time for which it may be
     /// idle, in milliseconds.
     pub(crate) async fn session(
         &self,
-        call: &Call,
-        SessionOf { keyspace, range, .. }: SessionOf,
+        call: &CallContext,
+        SessionInRange { keyspace, range, .. }: SessionInRange,
         operation: kv::Operation,
     ) -> Result<ApiResponse<u64>, ApiError> {
         self.admission.check_access(call, &keyspace).await?;
@@ -47,8 +49,8 @@ impl CoordinationService {
     /// Opens a session in the range of a key or lease.
     pub(crate) async fn session_for(
         &self,
-        call: &Call,
-        SessionFor { keyspace, subject, client }: SessionFor,
+        call: &CallContext,
+        SessionByKey { keyspace, subject, client }: SessionByKey,
     ) -> Result<ApiResponse<u64>, ApiError> {
         self.admission.check_access(call, &keyspace).await?;
         // The session is for all keys of the range, so this one needs no permission of its own.

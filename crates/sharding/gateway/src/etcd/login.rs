@@ -9,7 +9,7 @@
 //!   the client of a *tenant*, an etcd keyspace with its own CA.
 //!
 //! `check_access` checks that a keyspace exists and that the caller may use it. An error
-//! `is_about_caller` if the caller was rejected, and `is_elsewhere` if the replica did nothing and
+//! `is_auth_failure` if the caller was rejected, and `may_retry_elsewhere` if the replica did nothing and
 //! another one might serve the request.
 
 use std::time::Duration;
@@ -20,7 +20,7 @@ use holdfast_runtime::Deadline;
 
 use super::EtcdService;
 use crate::query::{Query, QueryResult, ReadSpec};
-use crate::types::{ApiError, ApiResponse, Call, Password, RequiredRole};
+use crate::types::{ApiError, ApiResponse, CallContext, Password, RequiredRole};
 
 /// Time limit of a dummy request, which is sent only so that all logins take equally long.
 const DUMMY_REQUEST_MAX: Duration = Duration::from_millis(500);
@@ -31,12 +31,12 @@ impl EtcdService {
     /// deadline.
     pub(crate) async fn authenticate(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         name: String,
         password: Password,
     ) -> Result<ApiResponse<String>, ApiError> {
-        self.topology.local.admit()?;
+        self.topology.local.check_serving()?;
         if call.identity.tenant().is_some() {
             self.admission.check_access(call, keyspace).await?;
         } else if !self.topology.is_etcd(keyspace) {
@@ -44,13 +44,13 @@ impl EtcdService {
                 // An unauthorized caller must not learn whether the keyspace exists. A login to an
                 // existing keyspace without users queries its replica first, so a dummy query adds
                 // the same latency here.
-                Err(error) if error.is_about_caller() => {
+                Err(error) if error.is_auth_failure() => {
                     // The dummy query goes to the cluster's default etcd keyspace.
                     if let Ok(locator) = self.topology.etcd_range(ETCD_KEYSPACE) {
                         // Without a leader the query hangs, so half of the time is kept for the
                         // login.
                         let time = DUMMY_REQUEST_MAX.min(call.deadline.remaining() / 2);
-                        let soon = Call { deadline: Deadline::after(time), ..call.clone() };
+                        let soon = CallContext { deadline: Deadline::after(time), ..call.clone() };
                         let query = Query::Role(RequiredRole::User);
                         let _ =
                             self.router.read(&soon, locator, &ReadSpec::default(), &query).await;
@@ -71,7 +71,7 @@ impl EtcdService {
                 return self.authenticate_in_cluster(call, &name, &password).await;
             }
             // Without a response in time, it is not known whether the keyspace has a leader.
-            Err(error) if error.is_elsewhere() && call.deadline.has_passed() => {
+            Err(error) if error.may_retry_elsewhere() && call.deadline.has_passed() => {
                 return Err(ApiError::Deadline(error.to_string()));
             }
             read => read?,
@@ -86,7 +86,7 @@ impl EtcdService {
     /// Checks the password of a cluster-wide user, and issues a token to the etcd client.
     async fn authenticate_in_cluster(
         &self,
-        call: &Call,
+        call: &CallContext,
         name: &str,
         password: &Password,
     ) -> Result<ApiResponse<String>, ApiError> {

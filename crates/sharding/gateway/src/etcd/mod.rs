@@ -24,7 +24,9 @@ use crate::query::{Query, QueryResult};
 use crate::router::Router;
 use crate::tenant_jobs::TenantJobs;
 use crate::topology::{Topology, not_hosted};
-use crate::types::{ApiError, ApiResponse, Call, EtcdRead, Header, KeyspaceStatus, RequiredRole};
+use crate::types::{
+    ApiError, ApiResponse, CallContext, EtcdRead, Header, KeyspaceStatus, RequiredRole,
+};
 use crate::validation::{Validator, check_options};
 
 /// Interval at which a request checks whether its defragmentation has finished.
@@ -49,7 +51,7 @@ impl EtcdService {
     /// Serves [`crate::api::Gateway::etcd_read`].
     pub(crate) async fn etcd_read(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: EtcdRead,
     ) -> Result<ApiResponse<kv::EtcdOutcome>, ApiError> {
         self.admission.check_access(call, &request.keyspace).await?;
@@ -104,7 +106,7 @@ impl EtcdService {
     /// Returns the hash of all keys at `revision` in this node's replica, to compare replicas.
     pub(crate) async fn history_hash(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         revision: Revision,
     ) -> Result<ApiResponse<kv::HistoryHash>, ApiError> {
@@ -125,7 +127,11 @@ impl EtcdService {
     }
 
     /// Frees the disk space of compacted history in this node's replica, if it has one.
-    pub(crate) async fn defragment(&self, call: &Call, keyspace: &str) -> Result<(), ApiError> {
+    pub(crate) async fn defragment(
+        &self,
+        call: &CallContext,
+        keyspace: &str,
+    ) -> Result<(), ApiError> {
         self.admission.require(call, keyspace, RequiredRole::Administrator).await?;
         let range = self.topology.resolve(self.topology.etcd_range(keyspace)?)?.range;
         let Some(replica) = self.topology.local.replica(range) else { return Ok(()) };
@@ -136,7 +142,7 @@ impl EtcdService {
                 DefragmentState::Done => return Ok(()),
                 DefragmentState::Running => {
                     // A node that is shutting down must not wait for this request.
-                    self.topology.local.admit()?;
+                    self.topology.local.check_serving()?;
                     holdfast_runtime::sleep(DEFRAGMENT_POLL).await;
                     continue;
                 }

@@ -17,7 +17,9 @@ use super::Gateway;
 use crate::admin::{Scope, steps_of, validation};
 use crate::audit::{Class, Steps};
 use crate::auditing::{WithAudit, login_outcome, plain_outcome};
-use crate::types::{ApiError, Call, Change, ChangeRequest, ChangeResponse, Items, Password, Reply};
+use crate::types::{
+    ApiError, ApiFuture, ApiStream, CallContext, Change, ChangeRequest, ChangeResponse, Password,
+};
 
 impl Gateway {
     /// Records a [`Change`] in the audit log, checks the caller's permission and the request's
@@ -25,9 +27,9 @@ impl Gateway {
     /// a new one, with which the caller can restore the data of the lost ranges.
     pub fn change<'a, R: ChangeRequest>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: R,
-    ) -> Reply<'a, R::Response> {
+    ) -> ApiFuture<'a, R::Response> {
         let response = self.audited_change(call, request.into_change());
         Box::pin(async move {
             let mut response = response.await?;
@@ -39,7 +41,11 @@ impl Gateway {
         })
     }
 
-    fn audited_change<'a>(&'a self, call: &'a Call, change: Change) -> Reply<'a, ChangeResponse> {
+    fn audited_change<'a>(
+        &'a self,
+        call: &'a CallContext,
+        change: Change,
+    ) -> ApiFuture<'a, ChangeResponse> {
         let method = change.name();
         let auditor = &self.shared.auditor;
         let audit = match scope(&change) {
@@ -76,30 +82,34 @@ impl Gateway {
     ///
     /// # Errors
     /// [`ApiError::NotReady`] before the node belongs to a cluster.
-    pub fn map(&self, call: &Call) -> Result<Arc<ClusterMap>, ApiError> {
+    pub fn map(&self, call: &CallContext) -> Result<Arc<ClusterMap>, ApiError> {
         self.services.admin.map(call)
     }
 
     /// The map with every change that was acknowledged before the request. Fails like
     /// [`Gateway::map`], and like a linearizable read of range 0.
-    pub fn current_map<'a>(&'a self, call: &'a Call) -> Reply<'a, Arc<ClusterMap>> {
+    pub fn current_map<'a>(&'a self, call: &'a CallContext) -> ApiFuture<'a, Arc<ClusterMap>> {
         Box::pin(self.services.admin.current_map(call))
     }
 
     /// Streams the map: first as it is, then after changes, as differences if those are allowed.
-    pub fn watch_map(&self, call: &Call, with_differences: bool) -> Items<crate::MapUpdate> {
+    pub fn watch_map(
+        &self,
+        call: &CallContext,
+        with_differences: bool,
+    ) -> ApiStream<crate::MapUpdate> {
         self.services.admin.watch_map(call, with_differences)
     }
 
     /// Returns the state of this node, its replicas and the peers it reaches.
-    pub fn status(&self, call: &Call) -> Result<v1::StatusResponse, ApiError> {
+    pub fn status(&self, call: &CallContext) -> Result<v1::StatusResponse, ApiError> {
         self.services.admin.status(call)
     }
 
     /// Fetches the status of `node` over the peer port; 0 stands for this node.
     pub async fn status_of(
         &self,
-        call: &Call,
+        call: &CallContext,
         node: NodeId,
     ) -> Result<v1::StatusResponse, ApiError> {
         self.services.admin.status_of(call, node).await
@@ -113,7 +123,7 @@ impl Gateway {
 
     /// Returns the planned moves of replicas between nodes, and the state of all nodes, as known to
     /// this node.
-    pub fn moves(&self, call: &Call) -> Result<v1::MovesResponse, ApiError> {
+    pub fn moves(&self, call: &CallContext) -> Result<v1::MovesResponse, ApiError> {
         self.services.admin.moves(call)
     }
 
@@ -121,7 +131,7 @@ impl Gateway {
     /// except those of keyspaces with users that the caller does not administer.
     pub fn hot_keys(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: v1::HotKeysRequest,
     ) -> Result<v1::HotKeysResponse, ApiError> {
         self.services.admin.hot_keys(call, request)
@@ -136,9 +146,9 @@ impl Gateway {
     /// [`ApiError::StateChanged`]: the replica applied entries meanwhile; try again.
     pub fn state_hash<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: v1::StateHashRequest,
-    ) -> Reply<'a, v1::StateHashResponse> {
+    ) -> ApiFuture<'a, v1::StateHashResponse> {
         let range = request.range_id;
         let audit = self.shared.auditor.prepare_for_cluster(
             call,
@@ -152,8 +162,12 @@ impl Gateway {
     ///
     /// # Errors
     /// [`ApiError::NotLeader`]: another node leads the range.
-    pub fn check(&self, call: &Call, request: v1::CheckRequest) -> Items<v1::CheckResponse> {
-        let steps = || Steps::Whole(Class::Admin, "check", format!("range {}", request.range_id));
+    pub fn check(
+        &self,
+        call: &CallContext,
+        request: v1::CheckRequest,
+    ) -> ApiStream<v1::CheckResponse> {
+        let steps = || Steps::Action(Class::Admin, "check", format!("range {}", request.range_id));
         let audited = self.shared.auditor.audited(call, None, steps);
         let parts = self.services.admin.check(call, RangeId(request.range_id));
         self.shared.auditor.audit_stream(call, audited, parts)
@@ -168,9 +182,9 @@ impl Gateway {
     /// earlier release. [`ApiError::Overloaded`]: too many counts are in progress.
     pub fn count_keys(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: v1::CountKeysRequest,
-    ) -> Items<v1::CountKeysResponse> {
+    ) -> ApiStream<v1::CountKeysResponse> {
         self.services.counter.count(call, request.keyspace)
     }
 
@@ -182,10 +196,10 @@ impl Gateway {
     /// too many passwords are being checked.
     pub fn login<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         name: &'a str,
         password: Password,
-    ) -> Reply<'a, v1::LoginResponse> {
+    ) -> ApiFuture<'a, v1::LoginResponse> {
         let audit = self.shared.auditor.prepare_for_cluster(call, "log_in", name);
         self.services.admin.login(call, name, password).with_audit(audit, login_outcome)
     }
@@ -195,27 +209,27 @@ impl Gateway {
     ///
     /// # Errors
     /// As [`Self::hot_keys`]: the caller may not.
-    pub fn token_of_node(&self, call: &Call) -> Result<Option<String>, ApiError> {
+    pub fn token_of_node(&self, call: &CallContext) -> Result<Option<String>, ApiError> {
         self.services.admin.token_of_node(call)
     }
 
     /// Returns the caller's identity as this node sees it, and its permission for `keyspace`
     /// unless that is empty.
-    pub fn whoami(&self, call: &Call, keyspace: &str) -> v1::WhoamiResponse {
+    pub fn whoami(&self, call: &CallContext, keyspace: &str) -> v1::WhoamiResponse {
         self.services.admin.whoami(call, keyspace)
     }
 
     /// Returns all users and roles, without their secrets.
-    pub fn list_users<'a>(&'a self, call: &'a Call) -> Reply<'a, v1::ListUsersResponse> {
+    pub fn list_users<'a>(&'a self, call: &'a CallContext) -> ApiFuture<'a, v1::ListUsersResponse> {
         self.services.admin.list_users(call)
     }
 
     /// Returns all users and roles for a backup, with the hashes of passwords and API keys.
     pub fn export_users<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: v1::ExportUsersRequest,
-    ) -> Reply<'a, v1::ExportUsersResponse> {
+    ) -> ApiFuture<'a, v1::ExportUsersResponse> {
         let audit = self.shared.auditor.prepare_for_cluster(call, "export_users", "");
         self.services.admin.export_users(call, request).with_audit(audit, plain_outcome)
     }
@@ -226,9 +240,9 @@ impl Gateway {
     /// [`ApiError::Invalid`], [`ApiError::TooLarge`]: the content is not that of a valid export.
     pub fn import_users<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: v1::ImportUsersRequest,
-    ) -> Reply<'a, v1::ImportUsersResponse> {
+    ) -> ApiFuture<'a, v1::ImportUsersResponse> {
         let audit = self.shared.auditor.prepare_for_cluster(call, "import_users", "");
         self.services.admin.import_users(call, request).with_audit(audit, plain_outcome)
     }
@@ -239,9 +253,9 @@ impl Gateway {
     /// [`ApiError::FailedPrecondition`]: the users are not in the state that the change needs.
     pub fn change_users<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: v1::ChangeUsersRequest,
-    ) -> Reply<'a, v1::ChangeUsersResponse> {
+    ) -> ApiFuture<'a, v1::ChangeUsersResponse> {
         let audit =
             self.shared.auditor.prepare_for_change(call, || steps_of(request.change.as_ref()));
         self.services.admin.change_users(call, request).with_audit(audit, plain_outcome)

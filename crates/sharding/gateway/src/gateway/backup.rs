@@ -9,29 +9,29 @@
 //! * `Resume`: it serves clients again.
 //!
 //! All methods audit in the same way. For example, to suspend range 7:
-//! 1. `Steps::Whole` describes the request: an administrative action (`Class::Admin`) with the name
-//!    "suspend_range" and the target "range 7". `Steps::Scoped` also has an interval of keys.
+//! 1. `Steps::Action` describes the request: an administrative action (`Class::Admin`) with the name
+//!    "suspend_range" and the target "range 7". `Steps::ScopedAction` also has an interval of keys.
 //! 2. `auditor.prepare` combines that with the caller's identity.
 //! 3. `with_audit` awaits the response and writes the record. Its last argument extracts the
-//!    outcome (`Ended`) from a successful response.
+//!    outcome (`RequestOutcome`) from a successful response.
 
 use holdfast_access::Interval;
 use holdfast_model::{KeyspaceId, RangeId};
 use holdfast_wire::v1;
 
 use super::Gateway;
-use crate::audit::{Class, Ended, Steps};
+use crate::audit::{Class, RequestOutcome, Steps};
 use crate::auditing::{AuditContext, WithAudit};
-use crate::types::{BackupPage, Call, Fill, Reply};
+use crate::types::{ApiFuture, BackupPage, CallContext, Fill};
 
 impl Gateway {
     /// Returns a page of the versions, leases or users in one span of the hash ring, as
     /// `Backup.Read` does.
     pub fn backup_read<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: v1::BackupReadRequest,
-    ) -> Reply<'a, BackupPage> {
+    ) -> ApiFuture<'a, BackupPage> {
         let keyspace = self.shared.topology.keyspace_with_id(KeyspaceId(request.keyspace_id));
         let audit = self.prepare_backup_audit(call, keyspace, || steps_of_read(&request));
         self.services.backup.read(call, request).with_audit(audit, page_outcome)
@@ -46,10 +46,10 @@ impl Gateway {
     /// cluster version 5, and fails if the result exceeds 16 MiB.
     pub fn etcd_auth_set<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         keyspace: &'a str,
-    ) -> Reply<'a, v1::EtcdAuth> {
-        let steps = || Steps::Whole(Class::Admin, "read_backup", "users".into());
+    ) -> ApiFuture<'a, v1::EtcdAuth> {
+        let steps = || Steps::Action(Class::Admin, "read_backup", "users".into());
         let audit = self.shared.auditor.prepare(call, keyspace, steps);
         self.services.backup.etcd_auth(call, keyspace).with_audit(audit, export_outcome)
     }
@@ -57,17 +57,17 @@ impl Gateway {
     /// Suspends, fills, advances or resumes a range, as the service `Backup` does.
     pub fn fill<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         range: RangeId,
         fill: Fill,
-    ) -> Reply<'a, v1::FillResponse> {
+    ) -> ApiFuture<'a, v1::FillResponse> {
         let method = match fill {
             Fill::Suspend => "suspend_range",
             Fill::Import(_) => "import_range",
             Fill::Advance { .. } => "advance_range",
             Fill::Resume => "resume_range",
         };
-        let steps = || Steps::Whole(Class::Admin, method, format!("range {}", range.0));
+        let steps = || Steps::Action(Class::Admin, method, format!("range {}", range.0));
         let audit =
             self.prepare_backup_audit(call, self.shared.topology.keyspace_of_range(range), steps);
         self.services.backup.fill(call, range, fill).with_audit(audit, fill_outcome)
@@ -76,7 +76,7 @@ impl Gateway {
     /// Prepares the record of a request whose keyspace this node may not know.
     fn prepare_backup_audit<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         keyspace: Option<String>,
         describe: impl FnOnce() -> Steps,
     ) -> AuditContext<'a> {
@@ -99,22 +99,22 @@ fn steps_of_read(request: &v1::BackupReadRequest) -> Steps {
     let target = format!("{part} from position {:016x}", request.start);
     let Interval { start, end } = Interval::prefix(&request.prefix);
     match request.prefix.is_empty() {
-        true => Steps::Whole(Class::Admin, "read_backup", target),
-        false => Steps::Scoped(Class::Admin, "read_backup", target, start, end),
+        true => Steps::Action(Class::Admin, "read_backup", target),
+        false => Steps::ScopedAction(Class::Admin, "read_backup", target, start, end),
     }
 }
 
 /// Returns the audited outcome of a page. `upto` is the revision up to which it was read.
 /// `has_changed: true` logs the outcome as OK, also for a read.
-fn page_outcome(read: &BackupPage) -> Ended<'_> {
-    Ended::Done { revision: read.page.upto, has_changed: true }
+fn page_outcome(read: &BackupPage) -> RequestOutcome<'_> {
+    RequestOutcome::Done { revision: read.page.upto, has_changed: true }
 }
 
-fn export_outcome(_: &v1::EtcdAuth) -> Ended<'_> {
-    Ended::Done { revision: 0, has_changed: true }
+fn export_outcome(_: &v1::EtcdAuth) -> RequestOutcome<'_> {
+    RequestOutcome::Done { revision: 0, has_changed: true }
 }
 
-fn fill_outcome(response: &v1::FillResponse) -> Ended<'_> {
+fn fill_outcome(response: &v1::FillResponse) -> RequestOutcome<'_> {
     let revision = response.header.as_ref().map_or(0, |header| header.revision);
-    Ended::Done { revision, has_changed: true }
+    RequestOutcome::Done { revision, has_changed: true }
 }

@@ -2,7 +2,7 @@
 //!
 //! The `Gateway` is the node's request router. Most methods describe the request for the audit log
 //! (`prepare…`), pass it to [`crate::coordination`], and write the audit records when it completes
-//! (`with_audit`). `Steps::Whole` describes a request whose target is not a key, and its `Class`
+//! (`with_audit`). `Steps::Action` describes a request whose target is not a key, and its `Class`
 //! (read, write, …) decides at which audit level it is recorded.
 //!
 //! A session belongs to one range (shard). Its `watermark` is the lowest sequence number that the
@@ -18,14 +18,14 @@ use holdfast_model::limits::NAME_BYTES_MAX;
 use holdfast_runtime::Deadline;
 
 use super::Gateway;
-use crate::audit::{Class, Ended, Steps};
+use crate::audit::{Class, RequestOutcome, Steps};
 use crate::auditing::{AuditContext, WithAudit, outcome_at_revision, outcome_if_changed};
 use crate::timing::Outcome;
 use crate::topology::Locator;
 use crate::types::{
-    self, ApiError, ApiResponse, Call, LeaseGrant, LeaseRemaining, LeaseState, ListedLease,
-    ListedLocks, LockAcquire, LockAcquired, LockKeepAlive, LockList, LockName, LockRelease,
-    ReadOptions, Reply, SessionFor, SessionOf, SessionTag,
+    self, ApiError, ApiFuture, ApiResponse, CallContext, LeaseGrant, LeaseRemaining, LeaseState,
+    ListedLease, ListedLocks, LockAcquire, LockAcquired, LockKeepAlive, LockList, LockName,
+    LockRelease, ReadOptions, SessionByKey, SessionInRange, SessionTag,
 };
 
 /// Maximum number of concurrent single renewals after a batch of renewals was denied to its caller.
@@ -33,7 +33,11 @@ use crate::types::{
 const REFUSED_RENEWALS_AT_ONCE: usize = 4;
 
 impl types::Session for Gateway {
-    fn open<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, ApiResponse<u64>> {
+    fn open<'a>(
+        &'a self,
+        call: &'a CallContext,
+        session: SessionInRange,
+    ) -> ApiFuture<'a, ApiResponse<u64>> {
         let audit = self.prepare_session_audit(call, "open_session", &session);
         let client = session.client.to_bytes().to_vec().into();
         self.services
@@ -43,18 +47,26 @@ impl types::Session for Gateway {
     }
 
     /// Like `open`, but finds the range from the *position* (hash) of a key or a lease.
-    fn open_for<'a>(&'a self, call: &'a Call, session: SessionFor) -> Reply<'a, ApiResponse<u64>> {
+    fn open_for<'a>(
+        &'a self,
+        call: &'a CallContext,
+        session: SessionByKey,
+    ) -> ApiFuture<'a, ApiResponse<u64>> {
         let keyspace = session.keyspace.as_str();
         let audit = self.shared.auditor.prepare(call, keyspace, || {
             let locator = Locator::Position { keyspace, position: session.subject.position() };
             let target = self.shared.topology.resolve(locator);
             let target = target.map(|target| format!("range {}", target.range.0));
-            Steps::Whole(Class::Read, "open_session", target.unwrap_or_default())
+            Steps::Action(Class::Read, "open_session", target.unwrap_or_default())
         });
         self.services.coordination.session_for(call, session).with_audit(audit, outcome_at_revision)
     }
 
-    fn keep_alive<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, ApiResponse<u64>> {
+    fn keep_alive<'a>(
+        &'a self,
+        call: &'a CallContext,
+        session: SessionInRange,
+    ) -> ApiFuture<'a, ApiResponse<u64>> {
         let audit = self.prepare_session_audit(call, "keep_session", &session);
         let client = session.client.to_bytes().to_vec().into();
         let operation = SessionKeepAlive { client, watermark: session.watermark };
@@ -64,7 +76,11 @@ impl types::Session for Gateway {
             .with_audit(audit, outcome_at_revision)
     }
 
-    fn close<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, ApiResponse<u64>> {
+    fn close<'a>(
+        &'a self,
+        call: &'a CallContext,
+        session: SessionInRange,
+    ) -> ApiFuture<'a, ApiResponse<u64>> {
         let audit = self.prepare_session_audit(call, "close_session", &session);
         let client = session.client.to_bytes().to_vec().into();
         self.services
@@ -77,9 +93,9 @@ impl types::Session for Gateway {
 impl types::Lease for Gateway {
     fn grant<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: LeaseGrant,
-    ) -> Reply<'a, ApiResponse<kv::LeaseOutcome>> {
+    ) -> ApiFuture<'a, ApiResponse<kv::LeaseOutcome>> {
         let class = Class::Write;
         let id = request.id;
         let audit = self.prepare_lease_audit(call, (class, "grant_lease"), &request.keyspace, id);
@@ -88,10 +104,10 @@ impl types::Lease for Gateway {
 
     fn renew<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         keyspace: &'a str,
         id: LeaseId,
-    ) -> Reply<'a, ApiResponse<LeaseRemaining>> {
+    ) -> ApiFuture<'a, ApiResponse<LeaseRemaining>> {
         let audit = self.prepare_lease_audit(call, (Class::Read, "renew_lease"), keyspace, id);
         let renewed = async move {
             let ApiResponse { header, mut value } =
@@ -103,11 +119,11 @@ impl types::Lease for Gateway {
 
     fn revoke<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         keyspace: &'a str,
         id: LeaseId,
         session: Option<SessionTag>,
-    ) -> Reply<'a, ApiResponse<kv::LeaseOutcome>> {
+    ) -> ApiFuture<'a, ApiResponse<kv::LeaseOutcome>> {
         let audit = self.prepare_lease_audit(call, (Class::Write, "revoke_lease"), keyspace, id);
         self.services
             .coordination
@@ -116,13 +132,13 @@ impl types::Lease for Gateway {
     }
 
     /// Returns the state of a lease, with its attached keys if `keys` is set.
-    fn look<'a>(
+    fn get_lease<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         keyspace: &'a str,
         id: LeaseId,
         keys: bool,
-    ) -> Reply<'a, ApiResponse<Option<LeaseState>>> {
+    ) -> ApiFuture<'a, ApiResponse<Option<LeaseState>>> {
         let audit = self.prepare_lease_audit(call, (Class::Read, "get_lease"), keyspace, id);
         self.services
             .coordination
@@ -132,11 +148,11 @@ impl types::Lease for Gateway {
 
     fn leases<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         keyspace: &'a str,
         after: LeaseId,
         limit: usize,
-    ) -> Reply<'a, ApiResponse<Vec<ListedLease>>> {
+    ) -> ApiFuture<'a, ApiResponse<Vec<ListedLease>>> {
         let audit =
             self.prepare_lease_audit(call, (Class::Read, "list_leases"), keyspace, LeaseId(0));
         self.services
@@ -148,11 +164,11 @@ impl types::Lease for Gateway {
     /// Lists leases with their remaining time, and returns whether there may be more.
     fn remaining<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         keyspace: &'a str,
         after: LeaseId,
         limit: usize,
-    ) -> Reply<'a, ApiResponse<(Vec<LeaseRemaining>, bool)>> {
+    ) -> ApiFuture<'a, ApiResponse<(Vec<LeaseRemaining>, bool)>> {
         let audit =
             self.prepare_lease_audit(call, (Class::Read, "list_leases"), keyspace, LeaseId(0));
         self.services
@@ -165,18 +181,18 @@ impl types::Lease for Gateway {
 impl types::Lock for Gateway {
     fn acquire<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: LockAcquire,
-    ) -> Reply<'a, ApiResponse<LockAcquired>> {
+    ) -> ApiFuture<'a, ApiResponse<LockAcquired>> {
         let audit = self.prepare_lock_audit(call, (Class::Write, "acquire_lock"), &request.lock);
         self.services.coordination.lock_acquire(call, request).with_audit(audit, acquire_outcome)
     }
 
     fn keep_alive<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: LockKeepAlive,
-    ) -> Reply<'a, ApiResponse<u64>> {
+    ) -> ApiFuture<'a, ApiResponse<u64>> {
         let audit = self.prepare_lock_audit(call, (Class::Read, "keep_lock"), &request.lock);
         self.services
             .coordination
@@ -184,18 +200,22 @@ impl types::Lock for Gateway {
             .with_audit(audit, outcome_at_revision)
     }
 
-    fn release<'a>(&'a self, call: &'a Call, request: LockRelease) -> Reply<'a, ApiResponse<bool>> {
+    fn release<'a>(
+        &'a self,
+        call: &'a CallContext,
+        request: LockRelease,
+    ) -> ApiFuture<'a, ApiResponse<bool>> {
         let audit = self.prepare_lock_audit(call, (Class::Write, "release_lock"), &request.lock);
         self.services.coordination.lock_release(call, request).with_audit(audit, release_outcome)
     }
 
     fn inspect<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         keyspace: &'a str,
         name: Bytes,
         read: ReadOptions,
-    ) -> Reply<'a, ApiResponse<kv::LockState>> {
+    ) -> ApiFuture<'a, ApiResponse<kv::LockState>> {
         let steps = || Steps::Keys(Class::Read, "get_lock", vec![name.clone()]);
         let audit = self.shared.auditor.prepare(call, keyspace, steps);
         self.services
@@ -206,9 +226,9 @@ impl types::Lock for Gateway {
 
     fn list<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: LockList,
-    ) -> Reply<'a, ApiResponse<ListedLocks>> {
+    ) -> ApiFuture<'a, ApiResponse<ListedLocks>> {
         let audit = self.shared.auditor.prepare(call, &request.keyspace, || {
             let Interval { start, end } = Interval::prefix(&request.prefix);
             Steps::Interval(Class::Read, "list_locks", start, end)
@@ -220,12 +240,12 @@ impl types::Lock for Gateway {
 impl Gateway {
     /// Whether two leases may be in one batch of [`Self::renew_batch`]: they are in the same range,
     /// and the audit log needs no record of each renewal.
-    pub fn renews_together(&self, call: &Call, keyspace: &str, ids: [LeaseId; 2]) -> bool {
+    pub fn renews_together(&self, call: &CallContext, keyspace: &str, ids: [LeaseId; 2]) -> bool {
         // A stream holds many batches, which must not take much memory.
         if keyspace.len() > NAME_BYTES_MAX || ids.contains(&LeaseId(0)) {
             return false;
         }
-        let steps = || Steps::Whole(Class::Read, "renew_lease", String::new());
+        let steps = || Steps::Action(Class::Read, "renew_lease", String::new());
         let audited = self.shared.auditor.audited(call, Some(keyspace), steps);
         let [first, second] =
             ids.map(|id| self.services.coordination.lease_range(call, keyspace, id));
@@ -236,7 +256,7 @@ impl Gateway {
     /// They must [renew together](Self::renews_together).
     pub async fn renew_batch(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         ids: &[LeaseId],
     ) -> Vec<Result<ApiResponse<LeaseRemaining>, ApiError>> {
@@ -250,7 +270,7 @@ impl Gateway {
 
     async fn renew_each(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         ids: &[LeaseId],
     ) -> Vec<Result<ApiResponse<LeaseRemaining>, ApiError>> {
@@ -274,14 +294,14 @@ impl Gateway {
                 // No lease may expire while it waits for a half that has no leader yet.
                 Err(error) if error.is_split() => at_once = ids.len(),
                 // This may concern only some of the leases.
-                Err(error) if error.is_about_caller() => {}
+                Err(error) if error.is_auth_failure() => {}
                 Err(error) => return vec![Err(error); ids.len()],
             }
         }
         let mut results = Vec::with_capacity(ids.len());
         let time = call.deadline.remaining();
         for ids in ids.chunks(at_once) {
-            let call = Call { deadline: Deadline::after(time), ..call.clone() };
+            let call = CallContext { deadline: Deadline::after(time), ..call.clone() };
             let renewals: Vec<_> =
                 ids.iter().map(|id| types::Lease::renew(self, &call, keyspace, *id)).collect();
             results.extend(join_all(renewals).await);
@@ -296,31 +316,31 @@ impl Gateway {
 
     fn prepare_session_audit<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         method: &'static str,
-        session: &SessionOf,
+        session: &SessionInRange,
     ) -> AuditContext<'a> {
         let range = session.range.0;
-        let steps = || Steps::Whole(Class::Read, method, format!("range {range}"));
+        let steps = || Steps::Action(Class::Read, method, format!("range {range}"));
         self.shared.auditor.prepare(call, &session.keyspace, steps)
     }
 
     fn prepare_lease_audit<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         (class, method): (Class, &'static str),
         keyspace: &str,
         id: LeaseId,
     ) -> AuditContext<'a> {
         // Id 0 stands for no lease, or for one whose id is still to be chosen.
         let target = || if id.0 == 0 { String::new() } else { format!("lease {id}") };
-        let steps = || Steps::Whole(class, method, target());
+        let steps = || Steps::Action(class, method, target());
         self.shared.auditor.prepare(call, keyspace, steps)
     }
 
     fn prepare_lock_audit<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         (class, method): (Class, &'static str),
         lock: &LockName,
     ) -> AuditContext<'a> {
@@ -330,11 +350,11 @@ impl Gateway {
 }
 
 /// The audited outcome of an attempt to take a lock.
-fn acquire_outcome(response: &ApiResponse<LockAcquired>) -> Ended<'_> {
+fn acquire_outcome(response: &ApiResponse<LockAcquired>) -> RequestOutcome<'_> {
     outcome_if_changed(response, response.value.token != 0)
 }
 
 /// The audited outcome of a release.
-fn release_outcome(response: &ApiResponse<bool>) -> Ended<'_> {
+fn release_outcome(response: &ApiResponse<bool>) -> RequestOutcome<'_> {
     outcome_if_changed(response, response.value)
 }

@@ -18,7 +18,7 @@ use holdfast_wire::v1;
 use super::Gateway;
 use crate::audit::{Class, Steps};
 use crate::auditing::{WithAudit, plain_outcome};
-use crate::types::{Call, Reply};
+use crate::types::{ApiFuture, CallContext};
 
 impl Gateway {
     /// Returns a revision and time for each range of the keyspaces, all as of one instant.
@@ -27,9 +27,9 @@ impl Gateway {
     /// [`crate::api::ApiError::NoQuorum`] with the range that has no quorum.
     pub fn cut<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: v1::CutRequest,
-    ) -> Reply<'a, v1::CutResponse> {
+    ) -> ApiFuture<'a, v1::CutResponse> {
         let target = describe_marks(&request.keyspaces, &request.holder);
         let audit = self.shared.auditor.prepare_for_cluster(call, "cut", target);
         self.services.admin.cut(call, request).with_audit(audit, plain_outcome)
@@ -38,9 +38,9 @@ impl Gateway {
     /// Releases the marks that cuts have kept for a holder.
     pub fn release_marks<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: v1::ReleaseMarksRequest,
-    ) -> Reply<'a, v1::ReleaseMarksResponse> {
+    ) -> ApiFuture<'a, v1::ReleaseMarksResponse> {
         let target = describe_marks(&request.keyspaces, &request.holder);
         let audit = self.shared.auditor.prepare_for_cluster(call, "release_marks", target);
         self.services.admin.release_marks(call, request).with_audit(audit, plain_outcome)
@@ -49,12 +49,12 @@ impl Gateway {
     /// Acquires, renews or releases the right to run a backup schedule, and records a success.
     pub fn claim_schedule<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: v1::ClaimScheduleRequest,
-    ) -> Reply<'a, v1::ClaimScheduleResponse> {
+    ) -> ApiFuture<'a, v1::ClaimScheduleResponse> {
         // Runners and standbys repeat their claim every few seconds, which would flood the log.
         let class = if request.success.is_some() { Class::Admin } else { Class::Check };
-        let steps = || Steps::Whole(class, "claim_schedule", request.name.clone());
+        let steps = || Steps::Action(class, "claim_schedule", request.name.clone());
         let audit = self.shared.auditor.prepare_for_change(call, steps);
         self.services.admin.claim_schedule(call, request).with_audit(audit, plain_outcome)
     }
@@ -62,15 +62,18 @@ impl Gateway {
     /// Records the status of a backup schedule, such as a failure, or a request to its runner.
     pub fn update_schedule<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: v1::UpdateScheduleRequest,
-    ) -> Reply<'a, v1::UpdateScheduleResponse> {
+    ) -> ApiFuture<'a, v1::UpdateScheduleResponse> {
         let audit = self.shared.auditor.prepare_for_cluster(call, "update_schedule", &request.name);
         self.services.admin.update_schedule(call, request).with_audit(audit, plain_outcome)
     }
 
     /// Lists the backup schedules.
-    pub fn list_schedules<'a>(&'a self, call: &'a Call) -> Reply<'a, v1::ListSchedulesResponse> {
+    pub fn list_schedules<'a>(
+        &'a self,
+        call: &'a CallContext,
+    ) -> ApiFuture<'a, v1::ListSchedulesResponse> {
         Box::pin(self.services.admin.list_schedules(call))
     }
 
@@ -80,9 +83,9 @@ impl Gateway {
     /// [`crate::api::ApiError::FailedPrecondition`]: the schedule has a runner.
     pub fn forget_schedule<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: v1::ForgetScheduleRequest,
-    ) -> Reply<'a, v1::ForgetScheduleResponse> {
+    ) -> ApiFuture<'a, v1::ForgetScheduleResponse> {
         let audit = self.shared.auditor.prepare_for_cluster(call, "forget_schedule", &request.name);
         self.services.admin.forget_schedule(call, request).with_audit(audit, plain_outcome)
     }

@@ -3,7 +3,7 @@
 //!
 //! Most methods pass a request to a service, and add auditing and metrics:
 //! * `auditor.prepare` prepares the audit record from `Steps`: either the operations on keys, or
-//!   one action (`Whole`) with a name, a target, and a `Class` that selects its audit level.
+//!   one action (`Action`) with a name, a target, and a `Class` that selects its audit level.
 //! * `with_audit` writes that record when the request completes. Its last argument derives the
 //!   logged outcome from the response.
 //! * `with_metrics` counts the request in the keyspace's metrics.
@@ -19,16 +19,16 @@ use crate::auditing::{
 };
 use crate::meter::WithMetrics;
 use crate::types::{
-    ApiError, ApiResponse, Call, EtcdRead, KeyspaceStatus, Password, Reply, RequiredRole,
+    ApiError, ApiFuture, ApiResponse, CallContext, EtcdRead, KeyspaceStatus, Password, RequiredRole,
 };
 
 impl Gateway {
     /// Reads with etcd's semantics; see [`crate::api::Kv::etcd_read`].
     pub fn etcd_read<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: EtcdRead,
-    ) -> Reply<'a, ApiResponse<kv::EtcdOutcome>> {
+    ) -> ApiFuture<'a, ApiResponse<kv::EtcdOutcome>> {
         let steps = || Steps::Operations(vec![request.txn.clone().into()]);
         let measurement = self.shared.meter.read(call, &request.keyspace);
         let audit = self.shared.auditor.prepare(call, &request.keyspace, steps);
@@ -76,11 +76,11 @@ impl Gateway {
     /// [`ApiError::FutureRevision`].
     pub fn history_hash<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         keyspace: &'a str,
         revision: Revision,
-    ) -> Reply<'a, ApiResponse<kv::HistoryHash>> {
-        let steps = || Steps::Whole(Class::Read, "history_hash", String::new());
+    ) -> ApiFuture<'a, ApiResponse<kv::HistoryHash>> {
+        let steps = || Steps::Action(Class::Read, "history_hash", String::new());
         let audit = self.shared.auditor.prepare(call, keyspace, steps);
         self.services
             .etcd
@@ -93,8 +93,8 @@ impl Gateway {
     ///
     /// # Errors
     /// [`ApiError::Deadline`]: the work continues. [`ApiError::FailedPrecondition`]: it has failed.
-    pub fn defragment<'a>(&'a self, call: &'a Call, keyspace: &'a str) -> Reply<'a, ()> {
-        let steps = || Steps::Whole(Class::Admin, "defragment", String::new());
+    pub fn defragment<'a>(&'a self, call: &'a CallContext, keyspace: &'a str) -> ApiFuture<'a, ()> {
+        let steps = || Steps::Action(Class::Admin, "defragment", String::new());
         let audit = self.shared.auditor.prepare(call, keyspace, steps);
         self.services.etcd.defragment(call, keyspace).with_audit(audit, plain_outcome)
     }
@@ -107,12 +107,12 @@ impl Gateway {
     /// error does not say which. [`ApiError::Overloaded`]: too many passwords are being checked.
     pub fn authenticate<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         keyspace: &'a str,
         name: String,
         password: Password,
-    ) -> Reply<'a, ApiResponse<String>> {
-        let steps = || Steps::Whole(Class::Admin, "log_in", name.clone());
+    ) -> ApiFuture<'a, ApiResponse<String>> {
+        let steps = || Steps::Action(Class::Admin, "log_in", name.clone());
         let audit = self.shared.auditor.prepare(call, keyspace, steps);
         self.services
             .etcd
@@ -127,17 +127,17 @@ impl Gateway {
     /// [`ApiError::Auth`], [`ApiError::Unauthenticated`].
     pub fn require<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         keyspace: &'a str,
         role: RequiredRole,
-    ) -> Reply<'a, ()> {
+    ) -> ApiFuture<'a, ()> {
         // Other requests follow if the caller has the role, so only rejections are recorded.
         let steps = || {
             let role = match role {
                 RequiredRole::User => "user",
                 RequiredRole::Administrator => "administrator",
             };
-            Steps::Whole(Class::Check, "require_role", role.to_owned())
+            Steps::Action(Class::Check, "require_role", role.to_owned())
         };
         let audit = self.shared.auditor.prepare(call, keyspace, steps);
         self.services.admission.require(call, keyspace, role).with_audit(audit, plain_outcome)
@@ -147,7 +147,11 @@ impl Gateway {
     ///
     /// # Errors
     /// [`ApiError::Overloaded`]: too many passwords are being hashed.
-    pub fn hash_password<'a>(&'a self, call: &'a Call, password: Password) -> Reply<'a, Bytes> {
+    pub fn hash_password<'a>(
+        &'a self,
+        call: &'a CallContext,
+        password: Password,
+    ) -> ApiFuture<'a, Bytes> {
         self.shared.authorizer.hash_password(call, password)
     }
 
@@ -160,7 +164,7 @@ impl Gateway {
     }
 
     /// Generates a random key for signing tokens.
-    pub fn draw_token_key(&self) -> Bytes {
-        self.shared.authorizer.draw_token_key()
+    pub fn generate_token_key(&self) -> Bytes {
+        self.shared.authorizer.generate_token_key()
     }
 }

@@ -17,7 +17,7 @@ use holdfast_kv as kv;
 use holdfast_model::{KeyspaceKind, RangeId, millis, position};
 
 use super::Gateway;
-use crate::audit::{Class, Ended, Steps};
+use crate::audit::{Class, RequestOutcome, Steps};
 use crate::auditing::{
     WithAudit, batch_get_outcome, batch_write_outcome, outcome_at_revision, outcome_if_changed,
     write_outcome,
@@ -26,14 +26,18 @@ use crate::keys::DistantLease;
 use crate::meter::WithMetrics;
 use crate::topology::Locator;
 use crate::types::{
-    self, ApiError, ApiResponse, BatchGet, BatchWrite, Call, DeletePrefix, Deleted, EtcdRead, Get,
-    GetResult, Header, History, ItemFound, ItemWritten, Items, RangeRequest, Reply, Scan, ScanPage,
-    Watch, WatchItem, Write,
+    self, ApiError, ApiFuture, ApiResponse, ApiStream, BatchGet, BatchWrite, CallContext,
+    DeletePrefix, Deleted, EtcdRead, Get, GetResult, Header, History, ItemFound, ItemWritten,
+    RangeRequest, Scan, ScanPage, Watch, WatchItem, Write,
 };
 
 impl Gateway {
     /// Reads one key; see [`crate::api::Kv::get`].
-    pub fn get<'a>(&'a self, call: &'a Call, request: Get) -> Reply<'a, ApiResponse<GetResult>> {
+    pub fn get<'a>(
+        &'a self,
+        call: &'a CallContext,
+        request: Get,
+    ) -> ApiFuture<'a, ApiResponse<GetResult>> {
         let steps = || Steps::Keys(Class::Read, "get", vec![request.key.clone()]);
         let measurement = self.shared.meter.read(call, &request.keyspace);
         let audit = self.shared.auditor.prepare(call, &request.keyspace, steps);
@@ -47,9 +51,9 @@ impl Gateway {
     /// Reads many keys; see [`crate::api::Kv::batch_get`].
     pub fn batch_get<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: BatchGet,
-    ) -> Reply<'a, ApiResponse<Vec<ItemFound>>> {
+    ) -> ApiFuture<'a, ApiResponse<Vec<ItemFound>>> {
         let steps = || Steps::Keys(Class::Read, "get", request.keys.clone());
         let measurement = self.shared.meter.read(call, &request.keyspace);
         let audit = self.shared.auditor.prepare(call, &request.keyspace, steps);
@@ -63,9 +67,9 @@ impl Gateway {
     /// Carries out one mutation or transaction; see [`crate::api::Kv::write`].
     pub fn write<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: Write,
-    ) -> Reply<'a, ApiResponse<kv::Outcome>> {
+    ) -> ApiFuture<'a, ApiResponse<kv::Outcome>> {
         let steps = || Steps::Operations(vec![request.operation.clone()]);
         let measurement = self.shared.meter.write(call, &request.keyspace);
         let audit = self.shared.auditor.prepare(call, &request.keyspace, steps);
@@ -87,10 +91,10 @@ impl Gateway {
     /// its key belongs to another range, the condition fails.
     pub fn write_in_range<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: Write,
         range: RangeId,
-    ) -> Reply<'a, ApiResponse<kv::Outcome>> {
+    ) -> ApiFuture<'a, ApiResponse<kv::Outcome>> {
         let steps = || Steps::Operations(vec![request.operation.clone()]);
         let measurement = self.shared.meter.write(call, &request.keyspace);
         let audit = self.shared.auditor.prepare(call, &request.keyspace, steps);
@@ -112,11 +116,11 @@ impl Gateway {
     /// lock. The request's session must be open in the lock's range.
     pub fn write_guarded<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: Write,
         guard: kv::command::Compare,
         range: Option<RangeId>,
-    ) -> Reply<'a, ApiResponse<kv::Outcome>> {
+    ) -> ApiFuture<'a, ApiResponse<kv::Outcome>> {
         let steps = || Steps::Operations(vec![request.operation.clone()]);
         let measurement = self.shared.meter.write(call, &request.keyspace);
         let audit = self.shared.auditor.prepare(call, &request.keyspace, steps);
@@ -135,9 +139,9 @@ impl Gateway {
     /// Deletes by prefix; see [`crate::api::Kv::delete_prefix`].
     pub fn delete_prefix<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: DeletePrefix,
-    ) -> Reply<'a, ApiResponse<Deleted>> {
+    ) -> ApiFuture<'a, ApiResponse<Deleted>> {
         let measurement = self.shared.meter.write(call, &request.keyspace);
         let audit = self.shared.auditor.prepare(call, &request.keyspace, || {
             let Interval { start, end } = Interval::prefix(&request.prefix);
@@ -153,9 +157,9 @@ impl Gateway {
     /// Carries out many writes; see [`crate::api::Kv::batch_write`].
     pub fn batch_write<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: BatchWrite,
-    ) -> Reply<'a, ApiResponse<Vec<ItemWritten>>> {
+    ) -> ApiFuture<'a, ApiResponse<Vec<ItemWritten>>> {
         let steps = || {
             let operations = request.items.iter().map(|item| item.operation.clone());
             Steps::Operations(operations.collect())
@@ -170,7 +174,7 @@ impl Gateway {
     }
 
     /// Reads keys in order; see [`crate::api::Kv::scan`].
-    pub fn scan(&self, call: &Call, request: Scan) -> Items<ScanPage> {
+    pub fn scan(&self, call: &CallContext, request: Scan) -> ApiStream<ScanPage> {
         let audited = self.shared.auditor.audited(call, Some(&request.keyspace), || {
             let Interval { start, end } = match request.prefix.is_empty() {
                 true => Interval { start: request.start.clone(), end: request.end.clone() },
@@ -182,7 +186,7 @@ impl Gateway {
     }
 
     /// Follows changes; see [`crate::api::Kv::watch`].
-    pub fn watch(&self, call: &Call, request: Watch) -> Items<WatchItem> {
+    pub fn watch(&self, call: &CallContext, request: Watch) -> ApiStream<WatchItem> {
         let audited = self.shared.auditor.audited(call, Some(&request.keyspace), || {
             let key = request.key.clone();
             match (request.prefix, &request.end) {
@@ -205,7 +209,7 @@ impl Gateway {
     /// yet.
     pub async fn range_of_key(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         key: &[u8],
     ) -> Result<RangeId, ApiError> {
@@ -279,15 +283,19 @@ impl Gateway {
 }
 
 impl types::Kv for Gateway {
-    fn get<'a>(&'a self, call: &'a Call, request: Get) -> Reply<'a, ApiResponse<GetResult>> {
+    fn get<'a>(
+        &'a self,
+        call: &'a CallContext,
+        request: Get,
+    ) -> ApiFuture<'a, ApiResponse<GetResult>> {
         Gateway::get(self, call, request)
     }
 
     fn history<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: History,
-    ) -> Reply<'a, ApiResponse<kv::Versions>> {
+    ) -> ApiFuture<'a, ApiResponse<kv::Versions>> {
         let steps = || Steps::Keys(Class::Read, "history", vec![request.key.clone()]);
         let measurement = self.shared.meter.read(call, &request.keyspace);
         let audit = self.shared.auditor.prepare(call, &request.keyspace, steps);
@@ -298,47 +306,51 @@ impl types::Kv for Gateway {
             .with_audit(audit, outcome_at_revision)
     }
 
-    fn write<'a>(&'a self, call: &'a Call, request: Write) -> Reply<'a, ApiResponse<kv::Outcome>> {
+    fn write<'a>(
+        &'a self,
+        call: &'a CallContext,
+        request: Write,
+    ) -> ApiFuture<'a, ApiResponse<kv::Outcome>> {
         Gateway::write(self, call, request)
     }
 
     fn etcd_read<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: EtcdRead,
-    ) -> Reply<'a, ApiResponse<kv::EtcdOutcome>> {
+    ) -> ApiFuture<'a, ApiResponse<kv::EtcdOutcome>> {
         Gateway::etcd_read(self, call, request)
     }
 
     fn delete_prefix<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: DeletePrefix,
-    ) -> Reply<'a, ApiResponse<Deleted>> {
+    ) -> ApiFuture<'a, ApiResponse<Deleted>> {
         Gateway::delete_prefix(self, call, request)
     }
 
     fn batch_get<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: BatchGet,
-    ) -> Reply<'a, ApiResponse<Vec<ItemFound>>> {
+    ) -> ApiFuture<'a, ApiResponse<Vec<ItemFound>>> {
         Gateway::batch_get(self, call, request)
     }
 
     fn batch_write<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: BatchWrite,
-    ) -> Reply<'a, ApiResponse<Vec<ItemWritten>>> {
+    ) -> ApiFuture<'a, ApiResponse<Vec<ItemWritten>>> {
         Gateway::batch_write(self, call, request)
     }
 
     fn command_range<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: RangeRequest,
-    ) -> Reply<'a, ApiResponse<kv::Outcome>> {
+    ) -> ApiFuture<'a, ApiResponse<kv::Outcome>> {
         Box::pin(self.services.backup.command_range(call, request))
     }
 
@@ -346,16 +358,16 @@ impl types::Kv for Gateway {
         self.services.backup.floor(kind, above)
     }
 
-    fn scan(&self, call: &Call, request: Scan) -> Items<ScanPage> {
+    fn scan(&self, call: &CallContext, request: Scan) -> ApiStream<ScanPage> {
         Gateway::scan(self, call, request)
     }
 
-    fn watch(&self, call: &Call, request: Watch) -> Items<WatchItem> {
+    fn watch(&self, call: &CallContext, request: Watch) -> ApiStream<WatchItem> {
         Gateway::watch(self, call, request)
     }
 }
 
 /// The audited outcome of a deletion by prefix.
-fn deletion_outcome(response: &ApiResponse<Deleted>) -> Ended<'_> {
+fn deletion_outcome(response: &ApiResponse<Deleted>) -> RequestOutcome<'_> {
     outcome_if_changed(response, response.value.count > 0)
 }

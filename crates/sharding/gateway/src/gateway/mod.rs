@@ -37,10 +37,10 @@ use tonic::codegen::http::HeaderMap;
 
 use crate::admin::{AdminService, COUNTS_MAX, KeyCounter};
 use crate::admission::Admission;
-use crate::arrivals::Arrivals;
+use crate::arrivals::ReceiveBudget;
 use crate::audit::Steps;
 use crate::auditing::Auditor;
-use crate::auth::{Access, Identity, token_in};
+use crate::auth::{Access, Identity, strip_bearer_scheme};
 use crate::backup::{BackupService, PAGES_MAX};
 use crate::coordination::CoordinationService;
 use crate::disk::DiskReader;
@@ -57,10 +57,12 @@ use crate::permissions::Authorizer;
 use crate::roles::Roles;
 use crate::router::Router;
 use crate::tenant_jobs::TenantJobs;
-use crate::timing::{Arrived, Outcome, RequestName, RequestTimer, forwarded_trace_id, trace_id_in};
+use crate::timing::{
+    Outcome, RequestName, RequestStart, RequestTimer, forwarded_trace_id, trace_id_in,
+};
 use crate::topology::Topology;
-use crate::transactions::{BlockedParts, ConflictQueue, RunningAttempts, TxnService};
-use crate::types::{ApiError, Call, Header, Observer, Operation, ReadLevel};
+use crate::transactions::{BlockedTransactions, ConflictQueue, RunningAttempts, TxnService};
+use crate::types::{ApiError, CallContext, Header, Observer, Operation, ReadLevel};
 use crate::validation::Validator;
 use crate::watch::{SharedWatches, WatchService, serve_forwarded};
 
@@ -90,13 +92,13 @@ pub(crate) struct Shared {
     /// Counts requests by key, to find the busiest keys.
     pub hot_keys: Arc<HotKeyCounter>,
     /// The memory budget for requests that are still being received.
-    arrivals: Arrivals,
+    arrivals: ReceiveBudget,
     /// The runs of two-phase commit that this node coordinates.
     attempts: Arc<RunningAttempts>,
     /// Orders the transactions that conflict on the same keys.
     conflicts: Arc<ConflictQueue>,
     /// Prepared transactions whose outcome this node cannot learn.
-    blocked: BlockedParts,
+    blocked: BlockedTransactions,
     /// The event streams that watches with the same keyspace, keys and options share.
     sharing: Arc<SharedWatches>,
     /// One permit for each count of keys in progress.
@@ -146,12 +148,12 @@ impl Gateway {
     /// Starts to complete the unfinished two-phase commits that `replica` stores, if it leads. One
     /// task of the node calls this for every replica several times per second. It never wakes an
     /// idle range.
-    pub fn tend_transactions(&self, replica: &Replica) {
+    pub fn start_transaction_resolver(&self, replica: &Replica) {
         self.services.kv.transactions.start_resolver_if_needed(replica);
     }
 
     /// Returns the prepared transactions whose outcome the leaders on this node cannot learn.
-    pub fn blocked_parts(&self) -> BlockedParts {
+    pub fn blocked_transactions(&self) -> BlockedTransactions {
         self.shared.blocked.clone()
     }
 
@@ -172,7 +174,7 @@ impl Gateway {
     }
 
     /// The budget of requests that are still arriving.
-    pub fn arrivals(&self) -> &Arrivals {
+    pub fn arrivals(&self) -> &ReceiveBudget {
         &self.shared.arrivals
     }
 
@@ -232,7 +234,7 @@ impl Gateway {
     }
 
     /// Begins to time a request with these `headers`, for the log of slow requests.
-    pub fn arrival(&self, name: RequestName, headers: &HeaderMap) -> Arrived {
+    pub fn arrival(&self, name: RequestName, headers: &HeaderMap) -> RequestStart {
         self.shared.timer.arrival(name, trace_id_in(headers))
     }
 
@@ -252,7 +254,9 @@ impl Gateway {
     pub fn caller(&self, ends: Option<&ConnectionInfo>, shown: Option<&[u8]>) -> Identity {
         let caller = ends.map_or(Identity::ANONYMOUS, Identity::of_connection);
         match shown {
-            Some(value) => self.shared.authorizer.identify(caller.showing(token_in(value))),
+            Some(value) => {
+                self.shared.authorizer.identify(caller.presenting_token(strip_bearer_scheme(value)))
+            }
             None => caller,
         }
     }
@@ -265,7 +269,7 @@ impl Gateway {
     /// The rejection, or [`ApiError::NotReady`] if this node cannot decide.
     pub async fn authenticate_early(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: Option<&str>,
         describe: impl FnOnce() -> Steps,
     ) -> Result<(), ApiError> {
@@ -291,35 +295,36 @@ impl Gateway {
     /// Records in the audit log that a connection may not call `path`, and returns the error.
     pub fn deny(&self, ends: &ConnectionInfo, path: &str) -> ApiError {
         let deadline = Deadline::after(Duration::ZERO);
-        let call = &Call { identity: self.caller(Some(ends), None), deadline, direct: false };
+        let call =
+            &CallContext { identity: self.caller(Some(ends), None), deadline, direct: false };
         let audited = self.shared.auditor.audited(call, None, || Steps::unread(path));
         self.shared.auditor.record(call, audited, &Err::<(), _>(ApiError::PermissionDenied));
         ApiError::PermissionDenied
     }
 
     /// The kind of a keyspace; `None` if the caller may not know of it, or this node does not.
-    pub fn kind_for(&self, call: &Call, keyspace: &str) -> Option<KeyspaceKind> {
+    pub fn kind_for(&self, call: &CallContext, keyspace: &str) -> Option<KeyspaceKind> {
         self.shared.authorizer.kind_for(call, keyspace)
     }
 
     /// Whether a caller may know of a keyspace, by the rules of the cluster or as one of the users
     /// that the keyspace has itself. Only a node with a replica knows the latter.
-    pub fn may_know_of(&self, call: &Call, keyspace: &str) -> bool {
+    pub fn may_know_of(&self, call: &CallContext, keyspace: &str) -> bool {
         self.kind_for(call, keyspace).is_some()
             || self.shared.authorizer.has_user(&call.identity, keyspace)
     }
 
-    /// Waits to reserve memory for a response of up to [`holdfast_model::limits::ANSWER_BYTES_MAX`]
+    /// Waits to reserve memory for a response of up to [`holdfast_model::limits::RESPONSE_MEMORY_BYTES_MAX`]
     /// bytes, or for as many as the node allows.
     ///
     /// # Errors
     /// [`ApiError::Deadline`] if other responses have not been sent by then.
-    pub fn answer_room(
+    pub fn reserve_max_response(
         &self,
         keyspace: &str,
         deadline: Deadline,
     ) -> impl Future<Output = Result<ResponseReservation, ApiError>> {
-        self.shared.memory.answer_room(keyspace, deadline)
+        self.shared.memory.reserve_max_response(keyspace, deadline)
     }
 
     /// Waits until a watch of `keyspace` may reserve memory for sending a bulk deletion. Few do so
@@ -332,19 +337,19 @@ impl Gateway {
     ///
     /// # Errors
     /// As [`Gateway::reserve_max_response`].
-    pub fn hold_answer(
+    pub fn reserve_response(
         &self,
         keyspace: &str,
         bytes: usize,
         deadline: Deadline,
     ) -> impl Future<Output = Result<HeldReservation, ApiError>> {
-        self.shared.memory.hold_answer(keyspace, bytes, deadline)
+        self.shared.memory.reserve_response(keyspace, bytes, deadline)
     }
 
     /// As [`Gateway::reserve_response`], but without waiting, and only if half of the pool stays
     /// free.
-    pub fn hold_spare(&self, keyspace: &str, bytes: usize) -> Option<HeldReservation> {
-        self.shared.memory.hold_spare(keyspace, bytes)
+    pub fn try_reserve_spare(&self, keyspace: &str, bytes: usize) -> Option<HeldReservation> {
+        self.shared.memory.try_reserve_spare(keyspace, bytes)
     }
 
     /// Reserves memory for a response of `bytes` that a single read has returned, unless it is
@@ -352,18 +357,18 @@ impl Gateway {
     ///
     /// # Errors
     /// [`PoolExhausted`]: drop the response, wait for a reservation, and read again.
-    pub fn hold_read(
+    pub fn try_reserve_read(
         &self,
         keyspace: &str,
         bytes: usize,
     ) -> Result<Option<HeldReservation>, PoolExhausted> {
-        self.shared.memory.hold_read(keyspace, bytes)
+        self.shared.memory.try_reserve_read(keyspace, bytes)
     }
 
     /// Reserves `bytes` for the response to a write, or nothing if the pool is exhausted: the
     /// outcome of a write must be returned. `None` if the response is small.
-    pub fn hold_written(&self, keyspace: &str, bytes: usize) -> Option<HeldReservation> {
-        self.shared.memory.hold_written(keyspace, bytes)
+    pub fn reserve_write_response(&self, keyspace: &str, bytes: usize) -> Option<HeldReservation> {
+        self.shared.memory.reserve_write_response(keyspace, bytes)
     }
 }
 
@@ -427,10 +432,10 @@ impl Shared {
             timer: Arc::new(RequestTimer::new(&parts)),
             meter: Arc::new(Meter::new(&parts, authorizer.clone())),
             hot_keys: Arc::new(HotKeyCounter::new(parts.clock.clone())),
-            arrivals: Arrivals::new(parts.arriving_bytes_max),
+            arrivals: ReceiveBudget::new(parts.arriving_bytes_max),
             attempts: Arc::default(),
             conflicts: Arc::default(),
-            blocked: BlockedParts::default(),
+            blocked: BlockedTransactions::default(),
             sharing: Arc::default(),
             counts: Arc::new(Semaphore::new(COUNTS_MAX)),
             jobs: Arc::default(),

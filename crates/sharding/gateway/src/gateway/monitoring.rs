@@ -16,8 +16,8 @@ use holdfast_runtime::BoxFuture;
 use super::Gateway;
 use crate::auth::{Access, Identity};
 use crate::monitoring::{Activities, Attribution, DiskFigures, MemberFigures};
-use crate::router::ShownRevisions;
-use crate::types::Call;
+use crate::router::SeenRevisionsView;
+use crate::types::CallContext;
 
 impl Gateway {
     /// Returns a function that reports the last minute's load of the ranges with the given spans of
@@ -39,8 +39,8 @@ impl Gateway {
 
     /// Returns the highest revision of each range that this node has returned to clients. A
     /// recovery from a lost majority uses them in its plan.
-    pub fn shown_revisions(&self) -> ShownRevisions {
-        self.services.router.shown_revisions()
+    pub fn seen_revisions(&self) -> SeenRevisionsView {
+        self.services.router.seen_revisions()
     }
 
     /// Returns the metric counters to which a request is charged; `None` if this node does not know
@@ -109,7 +109,7 @@ impl Gateway {
 
     /// Whether a caller may see the metrics of `keyspace`. This needs no quorum, unless the caller
     /// is a user only of the keyspace, and this node has no replica of it.
-    pub async fn may_monitor(&self, call: &Call, keyspace: &KeyspaceDescriptor) -> bool {
+    pub async fn may_monitor(&self, call: &CallContext, keyspace: &KeyspaceDescriptor) -> bool {
         if let Some(tenant) = call.identity.tenant() {
             let map = self.shared.parts.map.peek();
             return tenant == keyspace.name && !self.shared.authorizer.is_orphan(&map, keyspace);

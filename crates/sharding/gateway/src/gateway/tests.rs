@@ -17,8 +17,8 @@ use holdfast_wire::system::v1::{AuthKey, AuthRecord};
 use holdfast_wire::v1::{self, ErrorCode};
 
 use super::Gateway;
-use crate::api::{ApiError, Call, Get, Scan, Watch, Write};
-use crate::auth::{Access, Identity, Proof};
+use crate::api::{ApiError, CallContext, Get, Scan, Watch, Write};
+use crate::auth::{Access, AuthMethod, Identity};
 use crate::forward::{ForwardError, ForwardSender};
 use crate::parts::GatewayParts;
 use crate::roles::{ROOT, Roles};
@@ -93,7 +93,7 @@ async fn whether_a_keyspace_exists_is_told_to_nobody_who_may_not_ask() {
     let gateway = gateway();
     let call = |name| {
         let deadline = Deadline::after(Duration::from_secs(5));
-        Call { identity: Identity::named(name), deadline, direct: false }
+        CallContext { identity: Identity::named(name), deadline, direct: false }
     };
     let keyspace = || "secret".to_owned();
     let expected = [
@@ -125,7 +125,7 @@ async fn passwords_are_hashed_while_no_thread_is_left_for_reads() {
 #[tokio::test]
 async fn no_refusal_tells_that_a_keyspace_of_etcds_kind_exists() {
     let gateway = gateway_hiding(Arc::new(Strict));
-    let call = Call { identity: Identity::named("ben"), ..call() };
+    let call = CallContext { identity: Identity::named("ben"), ..call() };
     for name in ["hidden", "missing"] {
         let keyspace = || name.to_owned();
         let put = Put { key: "k".into(), ttl_ms: 60_000, ..Put::default() };
@@ -147,7 +147,7 @@ async fn no_refusal_tells_that_a_keyspace_of_etcds_kind_exists() {
 #[tokio::test(start_paused = true)]
 async fn a_login_that_names_no_etcd_keyspace_has_time_left_if_that_of_etcd_is_silent() {
     let gateway = gateway_beside_etcd("etcd", Arc::new(Alone));
-    let call = Call { identity: Identity::ANONYMOUS, ..call() };
+    let call = CallContext { identity: Identity::ANONYMOUS, ..call() };
     let time = call.deadline.remaining();
     let password = Password::new("guess");
     let refused = gateway.authenticate(&call, "missing", "anna".into(), password).await;
@@ -168,7 +168,7 @@ async fn calls_without_time_never_make_a_range_leaderless_but_its_voters_do() {
     let has_leader = || gateway.keyspace_status("hidden").has_leader;
     let fails_within = async |time: Duration| {
         let get = Get { keyspace: "hidden".into(), key: "k".into(), ..Get::default() };
-        let call = Call { deadline: Deadline::after(time), ..call() };
+        let call = CallContext { deadline: Deadline::after(time), ..call() };
         assert!(gateway.get(&call, get).await.is_err());
     };
     for _ in 0..100 {
@@ -188,7 +188,7 @@ fn a_node_vouches_for_nobody_whose_key_was_deleted() {
     let (gateway, mut with_key) = (gateway(), AuthRecord { revision: 2, ..users() });
     let key = Some(v1::ApiKey { id: "7".to_owned(), ..v1::ApiKey::default() });
     with_key.users[0].keys.push(AuthKey { key, ..AuthKey::default() });
-    let anna = Identity::ANONYMOUS.proven("anna".into(), Proof::Key("7".into()));
+    let anna = Identity::ANONYMOUS.proven("anna".into(), AuthMethod::Key("7".into()));
     gateway.shared.parts.roles.publish(Some(&with_key), 2);
     assert_eq!(gateway.shared.authorizer.authenticated_name(&anna), "anna");
     gateway.shared.parts.roles.publish(Some(&AuthRecord { revision: 3, ..users() }), 3);
@@ -227,7 +227,7 @@ async fn who_is_no_administrator_any_more_changes_no_users_through_a_node_that_l
     roles.publish(Some(&older), 1);
     let gateway = gateway_of(Arc::new(Alone), roles);
     for (name, is_allowed) in [("ben", false), ("anna", true)] {
-        let call = Call { identity: Identity::named(name), ..call() };
+        let call = CallContext { identity: Identity::named(name), ..call() };
         let change = Some(v1::change_users_request::Change::AddRole("new".to_owned()));
         let changed = gateway.change_users(&call, v1::ChangeUsersRequest { change }).await;
         assert_eq!(changed.is_ok(), is_allowed, "{name}: {changed:?}");

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use holdfast_kv as kv;
-use holdfast_kv::command::{RangeRead, SpanPoint, Txn, TxnOperation, TxnStep, tag_position};
+use holdfast_kv::command::{RangeRead, RangeReadPoint, Txn, TxnOperation, TxnStep, tag_position};
 use holdfast_model::limits::{REQUEST_BYTES_MAX, SCAN_PAGE_KEYS_MAX};
 use holdfast_model::{Span, position};
 use holdfast_runtime::stall_point;
@@ -30,7 +30,7 @@ use crate::merge::read_interval;
 use crate::query::{Query, QueryResult, ReadSpec, UnchangedQuery};
 use crate::router::fan_out;
 use crate::topology::{Locator, RangeSpan};
-use crate::types::{ApiError, ApiResponse, Call, Header, Point};
+use crate::types::{ApiError, ApiResponse, CallContext, Header, HistoryPoint};
 
 /// Maximum number of attempts.
 const ATTEMPTS_MAX: usize = 3;
@@ -60,7 +60,7 @@ impl KvService {
     /// to run as an ordinary transaction.
     pub(crate) async fn read_atomically(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         txn: &Txn,
     ) -> Result<Option<ApiResponse<kv::Outcome>>, ApiError> {
@@ -68,7 +68,7 @@ impl KvService {
         let reads_all_ranges = txn.covers_all() || self.topology.may_split(keyspace);
         let Some(reads) = ReadSet::of(keyspace, txn, reads_all_ranges) else { return Ok(None) };
         // Forwarding is allowed even if the client forbade it: the other ranges may be on any node.
-        let call = &Call { direct: false, ..call.clone() };
+        let call = &CallContext { direct: false, ..call.clone() };
         for attempt in 0..ATTEMPTS_MAX {
             let result = match self.read_consistent_view(call, &reads, attempt > 0).await {
                 Ok(Some(moment)) => self.run_at(call, &reads, txn, &moment).await,
@@ -89,9 +89,9 @@ impl KvService {
     /// the request has already passed the keyspace's rate limit.
     async fn read_consistent_view(
         &self,
-        call: &Call,
+        call: &CallContext,
         reads: &ReadSet<'_>,
-        is_admitted: bool,
+        passed_rate_limit: bool,
     ) -> Result<Option<ConsistentView>, ApiError> {
         let keyspace = reads.keyspace;
         // The reads of all ranges share the size budget in `spec`. With `is_multi_range`, a read
@@ -102,8 +102,8 @@ impl KvService {
             // A simulation may pause the task here. In production, `stall_point` does nothing.
             stall_point("transaction reads").await;
             // Only the read of the home can be rejected by the rate limit.
-            let is_admitted = is_admitted || !range_span.span.contains(reads.home);
-            let spec = ReadSpec { is_admitted, ..spec.clone() };
+            let passed_rate_limit = passed_rate_limit || !range_span.span.contains(reads.home);
+            let spec = ReadSpec { passed_rate_limit, ..spec.clone() };
             let query = Query::GetMany(keys.keys.clone());
             let served =
                 self.router.read(call, Locator::RangeSpan { keyspace, range_span }, &spec, &query);
@@ -145,7 +145,7 @@ impl KvService {
     /// Runs `txn` at `moment`. Returns `None` if its results reach their limit.
     async fn run_at(
         &self,
-        call: &Call,
+        call: &CallContext,
         reads: &ReadSet<'_>,
         txn: &Txn,
         moment: &ConsistentView,
@@ -191,7 +191,10 @@ impl KvService {
             changed: false,
             results,
             results_lost: false,
-            across: Some(Box::new(kv::Across { points, ..kv::Across::default() })),
+            across: Some(Box::new(kv::CrossRangeDetails {
+                points,
+                ..kv::CrossRangeDetails::default()
+            })),
         };
         Ok(Some(ApiResponse { header, value: kv::Outcome::Txn(outcome) }))
     }
@@ -226,9 +229,9 @@ impl<'a> ReadSet<'a> {
 
 impl ConsistentView {
     /// Returns the point of the range at `position`, or of all ranges.
-    fn points_at(&self, position: Option<u64>) -> Vec<(Span, Point)> {
+    fn points_at(&self, position: Option<u64>) -> Vec<(Span, HistoryPoint)> {
         let points = self.ranges.iter().map(|&(range_span, Header { revision, clock_ms, .. })| {
-            (range_span.span, Point { revision, clock_ms })
+            (range_span.span, HistoryPoint { revision, clock_ms })
         });
         points.filter(|(span, _)| position.is_none_or(|at| span.contains(at))).collect()
     }
@@ -240,13 +243,13 @@ fn limited(read: &RangeRead) -> RangeRead {
     RangeRead { limit: if read.limit == 0 { most } else { read.limit.min(most) }, ..read.clone() }
 }
 
-fn span_point(range_span: &RangeSpan, header: &Header) -> SpanPoint {
-    SpanPoint {
+fn span_point(range_span: &RangeSpan, header: &Header) -> RangeReadPoint {
+    RangeReadPoint {
         range: range_span.range.0,
         span_start: range_span.span.start,
         span_end: range_span.span.end,
         revision: header.revision.0,
         clock_ms: header.clock_ms,
-        ..SpanPoint::default()
+        ..RangeReadPoint::default()
     }
 }

@@ -24,7 +24,7 @@ use crate::auth::Identity;
 use crate::query::{Query, QueryResult, ReadSpec};
 use crate::router::fan_out;
 use crate::topology::Locator;
-use crate::types::{ApiError, ApiResponse, BatchWrite, Call, ItemWritten};
+use crate::types::{ApiError, ApiResponse, BatchWrite, CallContext, ItemWritten};
 
 /// Time limit of the lookup. Without a result, the original error is returned.
 const LOOKUP_MAX: Duration = Duration::from_secs(1);
@@ -72,7 +72,7 @@ impl KvService {
     /// error.
     pub(crate) async fn write_explained(
         &self,
-        call: &Call,
+        call: &CallContext,
         distant: DistantLease,
         write: impl Future<Output = ItemWritten>,
     ) -> ItemWritten {
@@ -85,7 +85,7 @@ impl KvService {
     /// Does the same for the items of a batch.
     pub(crate) async fn batch_write_explained(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: BatchWrite,
     ) -> Result<ApiResponse<Vec<ItemWritten>>, ApiError> {
         let mut distant = Vec::new();
@@ -103,7 +103,7 @@ impl KvService {
     /// Replaces the refusals at the indexes in `distant` whose leases are all live.
     async fn explain(
         &self,
-        call: &Call,
+        call: &CallContext,
         mut distant: Vec<(usize, DistantLease)>,
         results: &mut [ItemWritten],
     ) {
@@ -113,7 +113,7 @@ impl KvService {
         // It leaves time to return the error.
         let deadline = Deadline::after(LOOKUP_MAX.min(call.deadline.remaining() / 2));
         // `direct: false` allows forwarding to other nodes.
-        let own = &Call { identity: Identity::system(), deadline, direct: false };
+        let own = &CallContext { identity: Identity::system(), deadline, direct: false };
         let if_live = |id: LeaseId| async move {
             let locator = Locator::Position { keyspace, position: id.position() };
             let query = Query::Lease { id, keys: false };

@@ -14,14 +14,14 @@ use holdfast_model::{RangeId, Revision, position};
 
 use super::KvService;
 use crate::permissions::key_of;
-use crate::types::{ApiError, ApiResponse, Call, Header, Write};
+use crate::types::{ApiError, ApiResponse, CallContext, Header, Write};
 
 impl KvService {
     /// Executes a put, delete or increment only if `guard` holds. `call` has the caller and the
     /// deadline, and `session` identifies the write for retries.
     pub(crate) async fn write_guarded(
         &self,
-        call: &Call,
+        call: &CallContext,
         Write { keyspace, operation, session }: Write,
         guard: Compare,
         range: Option<RangeId>,

@@ -15,14 +15,14 @@ use super::KvService;
 use crate::permissions::key_of;
 use crate::query::{Query, QueryResult, ReadSpec};
 use crate::topology::Locator;
-use crate::types::{ApiError, ApiResponse, Call, Write};
+use crate::types::{ApiError, ApiResponse, CallContext, Write};
 
 impl KvService {
     /// Serves [`crate::api::Gateway::write_in_range`]: executes a write whose expected revision was
     /// read in `range`. Its condition fails if the key's range does not continue that one.
     pub(crate) async fn write_in_range(
         &self,
-        call: &Call,
+        call: &CallContext,
         Write { keyspace, operation, session }: Write,
         range: RangeId,
     ) -> Result<ApiResponse<kv::Outcome>, ApiError> {
@@ -53,7 +53,7 @@ impl KvService {
     /// Returns a failed condition if `key` is in a range that does not continue `range`.
     pub(super) async fn fail_if_in_other_range(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         key: &Bytes,
         range: RangeId,

@@ -26,8 +26,8 @@ use crate::query::{
 };
 use crate::topology::Locator;
 use crate::types::{
-    ApiError, ApiResponse, BatchGet, Call, Get, GetResult, Header, History, ItemFound, Point,
-    ReadLevel,
+    ApiError, ApiResponse, BatchGet, CallContext, Get, GetResult, Header, History, HistoryPoint,
+    ItemFound, ReadLevel,
 };
 use crate::validation::check_options;
 
@@ -35,7 +35,7 @@ impl KvService {
     /// Serves [`crate::api::Gateway::get`].
     pub(crate) async fn get(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: Get,
     ) -> Result<ApiResponse<GetResult>, ApiError> {
         self.admission.check_access(call, &request.keyspace).await?;
@@ -71,7 +71,7 @@ impl KvService {
                 Some(reservation) => Ok(Some(reservation.keep(bytes))),
                 // The cluster's own work does not wait for clients.
                 None if call.identity.is_system() => Ok(None),
-                None => self.memory.hold_read(&request.keyspace, bytes),
+                None => self.memory.try_reserve_read(&request.keyspace, bytes),
             };
             if let Ok(held) = held {
                 return Ok(ApiResponse {
@@ -84,14 +84,14 @@ impl KvService {
             reservation =
                 Some(Box::pin(self.memory.reserve_read(&request.keyspace, call.deadline)).await?);
             // The second read must not be rejected by the keyspace's rate limit.
-            spec.is_admitted = true;
+            spec.passed_rate_limit = true;
         }
     }
 
     /// Serves [`crate::api::Gateway::batch_get`].
     pub(crate) async fn batch_get(
         &self,
-        call: &Call,
+        call: &CallContext,
         mut request: BatchGet,
     ) -> Result<ApiResponse<Vec<ItemFound>>, ApiError> {
         self.admission.check_access(call, &request.keyspace).await?;
@@ -136,14 +136,14 @@ impl KvService {
             // It holds nothing while it waits, or two batches could wait for each other.
             drop(value);
             reserved = Some(self.memory.reserve_read(&request.keyspace, call.deadline).await?);
-            request.read.is_admitted = true;
+            request.read.passed_rate_limit = true;
         }
     }
 
     /// Reads the keys of a batch, which are at `positions`, from all their ranges at the same time.
     async fn read_ranges(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: &BatchGet,
         positions: &[u64],
         size_budget: &ResponseBudget,
@@ -191,7 +191,7 @@ impl KvService {
     /// Serves [`crate::api::Kv::history`].
     pub(crate) async fn history(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: History,
     ) -> Result<ApiResponse<kv::Versions>, ApiError> {
         self.admission.check_access(call, &request.keyspace).await?;
@@ -218,8 +218,8 @@ impl KvService {
 }
 
 /// A point that names only a revision; `None` for revision 0.
-fn at_revision(revision: Revision) -> Option<Point> {
-    (revision.0 != 0).then_some(Point { revision, clock_ms: 0 })
+fn at_revision(revision: Revision) -> Option<HistoryPoint> {
+    (revision.0 != 0).then_some(HistoryPoint { revision, clock_ms: 0 })
 }
 
 /// Splits the response of a range into one result per key.

@@ -32,14 +32,18 @@ use crate::meter::WithMetrics;
 use crate::timing::Outcome;
 use crate::token::{Kind, SpanPosition, Token, WatchPosition, fingerprint};
 use crate::topology::position_of_prefix;
-use crate::types::{ApiError, Call, Items, Operation, Scan, ScanPage};
+use crate::types::{ApiError, ApiStream, CallContext, Operation, Scan, ScanPage};
 use crate::validation::check_options;
 use crate::watch::fingerprint_of_prefix;
 
 impl KvService {
     /// Returns the pages of a scan, for [`crate::api::Gateway::scan`]. Each page gets the full time
     /// limit of the call.
-    pub(crate) fn pages(self: &Arc<Self>, call: &Call, request: Scan) -> Items<ScanPage> {
+    pub(crate) fn pages(
+        self: &Arc<Self>,
+        call: &CallContext,
+        request: Scan,
+    ) -> ApiStream<ScanPage> {
         let service = self.clone();
         let call = call.clone();
         let time = call.deadline.remaining();
@@ -62,7 +66,7 @@ impl KvService {
     /// Returns the next page of a scan, and the stage after it.
     async fn next_page(
         self: &Arc<Self>,
-        call: &Call,
+        call: &CallContext,
         state: ScanState,
     ) -> Option<(Result<ScanPage, ApiError>, ScanState)> {
         let started = self.timer.now();
@@ -129,7 +133,11 @@ struct RunningScan {
 }
 
 impl RunningScan {
-    async fn begin(service: &KvService, call: &Call, mut request: Scan) -> Result<Self, ApiError> {
+    async fn begin(
+        service: &KvService,
+        call: &CallContext,
+        mut request: Scan,
+    ) -> Result<Self, ApiError> {
         service.admission.check_access(call, &request.keyspace).await?;
         check_options(&request.read)?;
         check_level(&request)?;
@@ -184,7 +192,11 @@ impl RunningScan {
         })
     }
 
-    async fn page(&mut self, service: &KvService, call: &Call) -> Result<ScanPage, ApiError> {
+    async fn page(
+        &mut self,
+        service: &KvService,
+        call: &CallContext,
+    ) -> Result<ScanPage, ApiError> {
         let is_first = std::mem::take(&mut self.is_first);
         let Self { request, interval, merge, .. } = self;
         let is_new = is_first && request.resume_token.is_empty();

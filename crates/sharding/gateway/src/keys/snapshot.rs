@@ -31,7 +31,7 @@ use crate::query::{Query, QueryResult, ReadSpec, UnchangedQuery};
 use crate::router::fan_out;
 use crate::topology::{Locator, RangeSpan};
 use crate::transactions::TRANSACTIONS_VERSION;
-use crate::types::{ApiError, Call, Point, ReadLevel, Scan, TxnEvent, level_name};
+use crate::types::{ApiError, CallContext, HistoryPoint, ReadLevel, Scan, TxnEvent, level_name};
 
 /// Number of attempts in two rounds before a scan takes a cut.
 const ATTEMPTS_WITHOUT_CUT: usize = 2;
@@ -53,7 +53,7 @@ impl KvService {
     /// moment. Returns the first page.
     pub(super) async fn begin_snapshot(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: &Scan,
         interval: &Interval,
         merge: &mut MergingScan,
@@ -90,7 +90,7 @@ impl KvService {
     /// Runs the second round of a scan, unless it has only one range.
     async fn is_one_moment(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: &Scan,
         interval: &Interval,
         merge: &MergingScan,
@@ -116,7 +116,7 @@ impl KvService {
     /// Runs the second round: returns whether all `reads` of the first one are still current.
     pub(super) async fn confirm(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         mut reads: Vec<(RangeSpan, UnchangedQuery)>,
     ) -> Result<bool, ApiError> {
@@ -124,7 +124,8 @@ impl KvService {
         if defect!(READ_CHECKS_ONE_RANGE) {
             reads.truncate(1);
         }
-        let spec = &ReadSpec { is_admitted: true, is_multi_range: true, ..ReadSpec::default() };
+        let spec =
+            &ReadSpec { passed_rate_limit: true, is_multi_range: true, ..ReadSpec::default() };
         let ask = |(range_span, query)| async move {
             // A simulation may pause the task here. In production, `stall_point` does nothing.
             stall_point("transaction reads").await;
@@ -154,7 +155,7 @@ impl KvService {
     /// Returns cursors for the spans of `unread`, at the points of the next cut.
     async fn at_cut(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         interval: &Interval,
         unread: &[Cursor],
@@ -174,7 +175,8 @@ impl KvService {
         for marked in &cut.spans {
             let point = marked.point.filter(|_| KeyspaceId(marked.keyspace_id) == id);
             let point = point.ok_or_else(|| replaced(&name))?;
-            let point = Point { revision: Revision(point.revision), clock_ms: point.clock_ms };
+            let point =
+                HistoryPoint { revision: Revision(point.revision), clock_ms: point.clock_ms };
             points.push((Span { start: marked.start, end: marked.end }, point));
         }
         points.retain(|(span, _)| whole.contains(span.start));

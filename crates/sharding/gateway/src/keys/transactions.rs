@@ -12,13 +12,13 @@ use holdfast_kv::command::Txn;
 use super::KvService;
 use crate::topology::Locator;
 use crate::transactions::{RingExtent, TRANSACTIONS_VERSION, check_flat};
-use crate::types::{ApiError, ApiResponse, Call, SessionTag};
+use crate::types::{ApiError, ApiResponse, CallContext, SessionTag};
 
 impl KvService {
     /// Runs a transaction that has been authorized.
     pub(super) async fn transact(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         txn: &Txn,
         session: Option<SessionTag>,
@@ -54,7 +54,7 @@ impl KvService {
     /// Runs a valid transaction of several ranges, whose first key is at the position `home`.
     async fn transact_across(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         txn: &Txn,
         home: u64,

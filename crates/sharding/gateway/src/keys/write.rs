@@ -25,7 +25,7 @@ use holdfast_kv as kv;
 use holdfast_kv::command::DeleteRange;
 use holdfast_model::limits::RANGE_DELETE_KEYS_MAX;
 use holdfast_model::position;
-use holdfast_runtime::{Deadline, few_at_once};
+use holdfast_runtime::{Deadline, join_limited};
 
 use super::KvService;
 use crate::auth::{Keys, Verb};
@@ -38,8 +38,8 @@ use crate::query::{
 use crate::router::fan_out;
 use crate::topology::{Locator, RangeSpan};
 use crate::types::{
-    ApiError, ApiResponse, BatchWrite, Call, DeletePrefix, Deleted, Header, ItemWritten, Point,
-    ReadLevel, Write,
+    ApiError, ApiResponse, BatchWrite, CallContext, DeletePrefix, Deleted, Header, HistoryPoint,
+    ItemWritten, ReadLevel, Write,
 };
 
 /// Maximum number of rounds in which a batch sends its remaining writes, besides those in which a
@@ -60,7 +60,7 @@ impl KvService {
     /// Serves [`crate::api::Gateway::write`].
     pub(crate) async fn write(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: Write,
     ) -> Result<ApiResponse<kv::Outcome>, ApiError> {
         self.admission.check_access(call, &request.keyspace).await?;
@@ -88,7 +88,7 @@ impl KvService {
     /// Serves [`crate::api::Gateway::delete_prefix`].
     pub(crate) async fn delete_prefix(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: DeletePrefix,
     ) -> Result<ApiResponse<Deleted>, ApiError> {
         self.admission.check_access(call, &request.keyspace).await?;
@@ -154,7 +154,7 @@ impl KvService {
     /// Whether a range has only few keys of an interval; also true if it does not respond soon.
     async fn has_few_keys(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         range_span: RangeSpan,
         interval: &Interval,
@@ -169,9 +169,10 @@ impl KvService {
             reverse: false,
         });
         // A deletion is exempt from the keyspace's rate limit, and so is this read.
-        let spec = ReadSpec { level: ReadLevel::Lease, is_admitted: true, ..ReadSpec::default() };
+        let spec =
+            ReadSpec { level: ReadLevel::Lease, passed_rate_limit: true, ..ReadSpec::default() };
         let deadline = call.deadline.min(Deadline::after(FEW_KEYS_WAIT));
-        let soon = Call { deadline, ..call.clone() };
+        let soon = CallContext { deadline, ..call.clone() };
         let read = self
             .router
             .read(&soon, Locator::RangeSpan { keyspace, range_span }, &spec, &query)
@@ -199,7 +200,8 @@ impl KvService {
                     if let kv::Outcome::Applied(mutation) = &outcome {
                         deleted.count = deleted.count.saturating_add(mutation.count);
                         deleted.more |= mutation.more;
-                        let point = Point { revision: found.revision, clock_ms: found.clock_ms };
+                        let point =
+                            HistoryPoint { revision: found.revision, clock_ms: found.clock_ms };
                         deleted.points.extend((mutation.count > 0).then_some((found.range, point)));
                     }
                     if !several {
@@ -227,7 +229,7 @@ impl KvService {
     /// Serves [`crate::api::Gateway::batch_write`].
     pub(crate) async fn batch_write(
         &self,
-        call: &Call,
+        call: &CallContext,
         request: BatchWrite,
     ) -> Result<ApiResponse<Vec<ItemWritten>>, ApiError> {
         self.admission.check_access(call, &request.keyspace).await?;
@@ -261,7 +263,7 @@ impl KvService {
     /// belong to another range by now, since theirs was split, are sent again.
     async fn write_groups(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         whole: kv::Command,
         positions: &[u64],
@@ -280,7 +282,7 @@ impl KvService {
             let responses = match may_return {
                 // Many ranges may have no leader, and the others must be reached in time.
                 true => {
-                    few_at_once(sent, RETURNING_RANGES_MAX, |most| most.saturating_mul(2)).await
+                    join_limited(sent, RETURNING_RANGES_MAX, |most| most.saturating_mul(2)).await
                 }
                 false => join_all(sent).await,
             };
@@ -289,7 +291,8 @@ impl KvService {
                     results[index] = outcome;
                 }
             }
-            let moved = |index: &usize| results[*index].as_ref().is_err_and(ApiError::is_elsewhere);
+            let moved =
+                |index: &usize| results[*index].as_ref().is_err_and(ApiError::may_retry_elsewhere);
             let sent = open.len();
             open.retain(moved);
             let is_split = |index: &usize| results[*index].as_ref().is_err_and(ApiError::is_split);
@@ -304,7 +307,7 @@ impl KvService {
     /// Sends one range its items.
     async fn write_group(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         whole: &kv::Command,
         positions: &[u64],
@@ -472,7 +475,7 @@ mod tests {
     async fn a_batch_that_returns_entries_reaches_all_ranges_though_many_give_no_answer() {
         let silent = RangeId(16);
         let gateway = gateway_beside(Arc::new(Busy { silent, ..Busy::default() }), 32);
-        let call = Call { deadline: Deadline::after(Duration::from_secs(10)), ..call() };
+        let call = CallContext { deadline: Deadline::after(Duration::from_secs(10)), ..call() };
         let written = gateway.batch_write(&call, puts(true)).await.unwrap().value;
         for (number, written) in written.into_iter().enumerate() {
             let key = number.to_string();

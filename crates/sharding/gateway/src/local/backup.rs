@@ -182,7 +182,7 @@ fn since(
     if age_ms == 0 {
         return Ok(query.request.since);
     }
-    let aged = replica.reader().revision_aged(age_ms, replica.range_time_ms());
+    let aged = replica.reader().revision_at_age(age_ms, replica.range_time_ms());
     let mut since = aged.map_err(engine_error)?.ok_or_else(|| {
         let text = "the keyspace does not retain its history by duration, so it does not know the \
                     times of revisions; specify a revision instead";

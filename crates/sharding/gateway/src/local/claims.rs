@@ -45,11 +45,11 @@ impl Executor {
             _ => Claims::reading(&[], &[]),
         };
         // One read of a request to several ranges, a check that keys are unchanged, and a read of a
-        // lease wait only for the claims that exist when they begin (`FoundFirst`), not for later
+        // lease wait only for the claims that exist when they begin (`InitialOnly`), not for later
         // ones.
         let ignores_later_claims =
             spec.is_multi_range || matches!(query, Query::Unchanged(_) | Query::Lease { .. });
-        let mode = if ignores_later_claims { ClaimWait::FoundFirst } else { ClaimWait::All };
+        let mode = if ignores_later_claims { ClaimWait::InitialOnly } else { ClaimWait::All };
         let mut waited = Duration::ZERO;
         let point = replica.unclaimed_point(claims, mode, deadline, &mut waited);
         // `during` attributes the wait to a stage in the log of slow requests.

@@ -5,7 +5,7 @@
 //! decides when it splits. The cluster's own work does not count, and neither do requests that
 //! manage *sessions*, the state with which a range deduplicates retries.
 //!
-//! A *command* is a write with one or more *items* (operations), and a *query* is a read. A `Touch`
+//! A *command* is a write with one or more *items* (operations), and a *query* is a read. A `KeyAccess`
 //! is the kind of an access, such as a read. `is_sampled` decides whether the next one is counted.
 //! A *position* is the hash by which a key, lock or lease is assigned to a range.
 
@@ -22,7 +22,7 @@ use holdfast_model::{LeaseId, RangeId, Span, position};
 use holdfast_wire::v1;
 
 use crate::auth::Identity;
-use crate::hot_keys::{HotKeys, Touch, is_sampled};
+use crate::hot_keys::{HotKeys, KeyAccess, is_sampled};
 use crate::query::{ItemResult, Query, QueryResult};
 use crate::types::{ApiError, ReadLevel};
 
@@ -48,12 +48,12 @@ impl HotKeyCounter {
         if who.is_system() {
             return;
         }
-        let mut accesses = SampledAccesses::new(Touch::Read);
+        let mut accesses = SampledAccesses::new(KeyAccess::Read);
         for (item, result) in command.items.iter().zip(results) {
             // An item of another range is counted there.
             if is_sampled()
                 && let Some(operation) = &item.operation
-                && !result.as_ref().is_err_and(ApiError::is_elsewhere)
+                && !result.as_ref().is_err_and(ApiError::may_retry_elsewhere)
             {
                 accesses.operation(operation, result);
             }
@@ -74,8 +74,8 @@ impl HotKeyCounter {
             return;
         }
         let read = match level {
-            ReadLevel::Linearizable => Touch::LinearizableRead,
-            ReadLevel::Lease | ReadLevel::Follower => Touch::Read,
+            ReadLevel::Linearizable => KeyAccess::LinearizableRead,
+            ReadLevel::Lease | ReadLevel::Follower => KeyAccess::Read,
         };
         let mut accesses = SampledAccesses::new(read);
         match (query, reply) {
@@ -143,16 +143,16 @@ impl HotKeyCounter {
 /// The keys that the sampled requests have accessed.
 struct SampledAccesses<'a> {
     /// The kind of access that reads count as.
-    read: Touch,
-    keys: BTreeMap<&'a [u8], Touch>,
+    read: KeyAccess,
+    keys: BTreeMap<&'a [u8], KeyAccess>,
     /// Accesses to intervals of keys.
-    intervals: Vec<Touch>,
+    intervals: Vec<KeyAccess>,
     /// The positions of locks and leases on the hash ring.
     positions: Vec<u64>,
 }
 
 impl<'a> SampledAccesses<'a> {
-    fn new(read: Touch) -> Self {
+    fn new(read: KeyAccess) -> Self {
         Self { read, keys: BTreeMap::new(), intervals: Vec::new(), positions: Vec::new() }
     }
 
@@ -165,23 +165,23 @@ impl<'a> SampledAccesses<'a> {
     }
 
     /// Adds a key. It counts once per request, however often the request contains it.
-    fn one(&mut self, key: &'a Bytes, touch: Touch) {
+    fn one(&mut self, key: &'a Bytes, touch: KeyAccess) {
         let counted = self.keys.entry(&key[..]).or_insert(touch);
         *counted = touch.max(*counted);
     }
 
     /// Adds a key if `end` is empty, else an interval.
-    fn one_or_more(&mut self, key: &'a Bytes, end: &Bytes, touch: Touch) {
+    fn one_or_more(&mut self, key: &'a Bytes, end: &Bytes, touch: KeyAccess) {
         if end.is_empty() { self.one(key, touch) } else { self.intervals.push(touch) }
     }
 
     fn operation(&mut self, operation: &'a kv::Operation, result: &ItemResult) {
         use kv::Operation as O;
         match (operation, result) {
-            (O::Put(put), _) => self.one(&put.key, Touch::Write),
-            (O::Delete(delete), _) => self.one(&delete.key, Touch::Write),
-            (O::Increment(increment), _) => self.one(&increment.key, Touch::Increment),
-            (O::DeleteRange(_), _) => self.intervals.push(Touch::Write),
+            (O::Put(put), _) => self.one(&put.key, KeyAccess::Write),
+            (O::Delete(delete), _) => self.one(&delete.key, KeyAccess::Write),
+            (O::Increment(increment), _) => self.one(&increment.key, KeyAccess::Increment),
+            (O::DeleteRange(_), _) => self.intervals.push(KeyAccess::Write),
             (O::LockAcquire(acquire), _) => self.lock(&acquire.name),
             (O::LockKeepAlive(keep), _) => self.lock(&keep.name),
             (O::LockRelease(release), _) => self.lock(&release.name),
@@ -211,13 +211,13 @@ impl<'a> SampledAccesses<'a> {
         for (number, step) in steps.iter().enumerate() {
             match &step.operation {
                 Some(TxnOperation::Get(get)) => self.one(&get.key, self.read),
-                Some(TxnOperation::Put(put)) => self.one(&put.key, Touch::Write),
-                Some(TxnOperation::Delete(delete)) => self.one(&delete.key, Touch::Write),
+                Some(TxnOperation::Put(put)) => self.one(&put.key, KeyAccess::Write),
+                Some(TxnOperation::Delete(delete)) => self.one(&delete.key, KeyAccess::Write),
                 Some(TxnOperation::Increment(increment)) => {
-                    self.one(&increment.key, Touch::Increment);
+                    self.one(&increment.key, KeyAccess::Increment);
                 }
                 Some(TxnOperation::Range(_)) => self.intervals.push(self.read),
-                Some(TxnOperation::DeleteRange(_)) => self.intervals.push(Touch::Write),
+                Some(TxnOperation::DeleteRange(_)) => self.intervals.push(KeyAccess::Write),
                 Some(TxnOperation::Txn(nested)) => {
                     if let Some(TxnResult::Txn { succeeded, results }) = results.get(number) {
                         self.txn(nested, *succeeded, results);
@@ -239,9 +239,9 @@ impl<'a> SampledAccesses<'a> {
                 Some(EtcdOperation::Range(range)) => {
                     self.one_or_more(&range.key, &range.range_end, self.read);
                 }
-                Some(EtcdOperation::Put(put)) => self.one(&put.key, Touch::Write),
+                Some(EtcdOperation::Put(put)) => self.one(&put.key, KeyAccess::Write),
                 Some(EtcdOperation::DeleteRange(delete)) => {
-                    self.one_or_more(&delete.key, &delete.range_end, Touch::Write);
+                    self.one_or_more(&delete.key, &delete.range_end, KeyAccess::Write);
                 }
                 Some(EtcdOperation::Txn(nested)) => {
                     if let Some(EtcdResult::Txn { succeeded, results }) = results.get(number) {
@@ -264,7 +264,7 @@ mod tests {
         Put { key: key.into(), ..Put::default() }
     }
 
-    fn names<'a>(accesses: &SampledAccesses<'a>) -> Vec<(&'a str, Touch)> {
+    fn names<'a>(accesses: &SampledAccesses<'a>) -> Vec<(&'a str, KeyAccess)> {
         let keys = accesses.keys.iter();
         keys.map(|(&key, &touch)| (std::str::from_utf8(key).unwrap(), touch)).collect()
     }
@@ -290,15 +290,15 @@ mod tests {
         let ran = |succeeded, results| {
             Ok(kv::Outcome::Txn(kv::TxnOutcome { succeeded, results, ..<_>::default() }))
         };
-        let mut accesses = SampledAccesses::new(Touch::Read);
+        let mut accesses = SampledAccesses::new(KeyAccess::Read);
         accesses.operation(&operation, &ran(true, results));
-        let (read, write) = (Touch::Read, Touch::Write);
-        let expected = [("a", write), ("c", read), ("i", Touch::Increment), ("n", write)];
+        let (read, write) = (KeyAccess::Read, KeyAccess::Write);
+        let expected = [("a", write), ("c", read), ("i", KeyAccess::Increment), ("n", write)];
         assert_eq!((names(&accesses).as_slice(), accesses.intervals), (&expected[..], vec![read]));
-        let mut accesses = SampledAccesses::new(Touch::Read);
+        let mut accesses = SampledAccesses::new(KeyAccess::Read);
         accesses.operation(&operation, &ran(false, vec![TxnResult::Get(None)]));
         assert_eq!(names(&accesses), [("a", read), ("c", read), ("f", read)]);
-        let mut accesses = SampledAccesses::new(Touch::Read);
+        let mut accesses = SampledAccesses::new(KeyAccess::Read);
         accesses.operation(&operation, &Err(ApiError::DuplicateKey));
         assert!(accesses.keys.is_empty(), "nothing ran");
     }
@@ -312,9 +312,9 @@ mod tests {
         let put = EtcdOperation::Put(EtcdPut { key: "p".into(), ..EtcdPut::default() }).into();
         let success = vec![range("a", ""), range("b", "c"), put];
         let txn = EtcdTxn { success, ..EtcdTxn::default() };
-        let mut accesses = SampledAccesses::new(Touch::LinearizableRead);
+        let mut accesses = SampledAccesses::new(KeyAccess::LinearizableRead);
         accesses.etcd(&txn, true, &[]);
-        assert_eq!(names(&accesses), [("a", Touch::LinearizableRead), ("p", Touch::Write)]);
-        assert_eq!(accesses.intervals, [Touch::LinearizableRead]);
+        assert_eq!(names(&accesses), [("a", KeyAccess::LinearizableRead), ("p", KeyAccess::Write)]);
+        assert_eq!(accesses.intervals, [KeyAccess::LinearizableRead]);
     }
 }

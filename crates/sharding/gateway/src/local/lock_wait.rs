@@ -126,7 +126,7 @@ enum WaitOutcome {
 
 fn is_waiting(proposed: &CommandResult) -> bool {
     let waiting =
-        |lock: &kv::LockOutcome| matches!(lock.standing, kv::LockStanding::Waiting { .. });
+        |lock: &kv::LockOutcome| matches!(lock.standing, kv::LockOwnerStatus::Waiting { .. });
     matches!(proposed.items.first(), Some(Ok(kv::Outcome::Lock(lock))) if waiting(lock))
 }
 
@@ -146,7 +146,7 @@ fn granted(
         ..kv::LockState::default()
     };
     let lock = kv::LockOutcome {
-        standing: kv::LockStanding::Held { token: grant.token },
+        standing: kv::LockOwnerStatus::Held { token: grant.token },
         expires_at_ms: grant.expires_at_ms,
         changed: true,
         state,
@@ -198,18 +198,18 @@ impl QueueEntry {
                 executor.propose(replica, &self.who, &mut keep_alive, step_deadline(until)).await;
             match kept.and_then(CommandResult::single).and_then(lock_outcome) {
                 Ok((header, lock)) => match lock.standing {
-                    kv::LockStanding::Waiting { .. } => {}
-                    kv::LockStanding::Held { .. } => {
+                    kv::LockOwnerStatus::Waiting { .. } => {}
+                    kv::LockOwnerStatus::Held { .. } => {
                         let items = vec![Ok(kv::Outcome::Lock(lock))];
                         return Ok(WaitOutcome::Held(CommandResult { header, items }));
                     }
-                    kv::LockStanding::Absent => return Ok(WaitOutcome::Lost),
+                    kv::LockOwnerStatus::Absent => return Ok(WaitOutcome::Lost),
                 },
                 // The entry expired while this node was paused.
                 Err(ApiError::LockNotHeld) => return Ok(WaitOutcome::Lost),
                 // Another leader has the queue now. The first node retries there, and finds the
                 // same entry.
-                Err(error) if error.is_elsewhere() => return Err(error),
+                Err(error) if error.may_retry_elsewhere() => return Err(error),
                 // The range is busy. The next keep-alive tries again.
                 Err(_) => {}
             }

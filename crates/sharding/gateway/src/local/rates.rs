@@ -23,7 +23,7 @@ use holdfast_env::Clock;
 use holdfast_kv as kv;
 use holdfast_model::RangeId;
 use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
-use holdfast_replica::grows;
+use holdfast_replica::adds_data;
 use holdfast_runtime::Deadline;
 use holdfast_runtime::stages::{self, Stage};
 use prost::Message;
@@ -35,7 +35,7 @@ use crate::charges::{
 };
 use crate::parts::GatewayParts;
 use crate::query::{ItemResult, Query, QueryResult, ReadSpec};
-use crate::rates::{Admitted, Budget, Exceeded, Rates};
+use crate::rates::{Admitted, Budget, RateExceeded, RateLimits};
 use crate::topology::Topology;
 use crate::types::{ApiError, Observer};
 
@@ -46,7 +46,7 @@ const FEW_KEYS_MAX: i64 = 8;
 
 /// Applies the rates of keyspaces to the operations that this node serves.
 pub(super) struct RateLimiter {
-    budgets: Rates,
+    budgets: RateLimits,
     topology: Arc<Topology>,
     observer: Arc<dyn Observer>,
     clock: Arc<dyn Clock>,
@@ -55,13 +55,13 @@ pub(super) struct RateLimiter {
 impl RateLimiter {
     pub(super) fn new(parts: &GatewayParts, topology: Arc<Topology>) -> Self {
         let (observer, clock) = (parts.observer.clone(), parts.clock.clone());
-        Self { budgets: Rates::default(), topology, observer, clock }
+        Self { budgets: RateLimits::default(), topology, observer, clock }
     }
 
     /// Returns the budget to which operations of `who` on `range` are charged; `None` if its
     /// keyspace has no rate.
     pub(super) fn budget(&self, range: RangeId, who: &Identity) -> Option<Arc<Budget>> {
-        if self.budgets.are_none(self.topology.map.revision()) || who.is_system() {
+        if self.budgets.are_unlimited(self.topology.map.revision()) || who.is_system() {
             return None;
         }
         self.budgets.of(&self.topology.map.peek(), range)
@@ -75,7 +75,7 @@ impl RateLimiter {
     fn admit(&self, budget: &Arc<Budget>, amounts: [u64; 2]) -> Result<Admitted, ApiError> {
         let admitted =
             budget.admit(self.clock.monotonic(), amounts, |ranges| self.count_leaders(ranges));
-        admitted.map_err(|Exceeded { unit, per_second, wait }| {
+        admitted.map_err(|RateExceeded { unit, per_second, wait }| {
             let keyspace = budget.keyspace();
             self.observer.limited(keyspace, unit);
             let what =
@@ -108,7 +108,7 @@ impl RateLimiter {
         spec: &ReadSpec,
         query: &Query,
     ) -> Result<Option<Admitted>, ApiError> {
-        let budget = budget.filter(|_| !spec.is_admitted && !query.is_about_users());
+        let budget = budget.filter(|_| !spec.passed_rate_limit && !query.is_about_users());
         budget.map(|budget| self.admit(budget, [operations_of(query), 0])).transpose()
     }
 
@@ -126,8 +126,8 @@ impl RateLimiter {
         let late = |_| ApiError::Deadline("earlier lists of the keyspace took too long".into());
         // Attributes the time from here on to a stage in the log of slow requests.
         let _wait = stages::wait(Stage::Admission);
-        let permit = deadline.limit(budget.list_turn()).await.map_err(late)?;
-        if !spec.is_admitted {
+        let permit = deadline.limit(budget.acquire_list_permit()).await.map_err(late)?;
+        if !spec.passed_rate_limit {
             self.admit(budget, [0, 0])?;
         }
         Ok(permit)
@@ -162,7 +162,7 @@ impl RateLimiter {
         {
             // The other ranges of a transaction return their results to the cluster itself, which
             // has no budget, so they are charged here.
-            let steps = decide.votes.iter().flat_map(|vote| &vote.trial(ran.succeeded).steps);
+            let steps = decide.votes.iter().flat_map(|vote| &vote.dry_run(ran.succeeded).steps);
             returned += steps.map(|step| step.bytes).sum::<u64>();
         }
         if returned > 0 {
@@ -274,7 +274,8 @@ fn bytes_of(reply: &QueryResult) -> usize {
 
 /// Whether a command is refused while its keyspace has used up its rate.
 fn is_refusable(command: &kv::Command) -> bool {
-    grows(command) || command.items.iter().filter_map(|item| item.operation.as_ref()).any(is_read)
+    adds_data(command)
+        || command.items.iter().filter_map(|item| item.operation.as_ref()).any(is_read)
 }
 
 #[cfg(test)]

@@ -108,7 +108,7 @@ impl Executor {
         let (point, mut reply) = result;
         if let QueryResult::Etcd(Err(refusal)) = &reply {
             if let (Some(budget), kv::Refusal::ResultTooLarge { limit }) = (&budget, refusal)
-                && !spec.is_admitted
+                && !spec.passed_rate_limit
                 && matches!(query, Query::Etcd(_))
             {
                 self.rates.charge_attempt(budget, *limit);

@@ -17,7 +17,7 @@ use std::time::Duration;
 use holdfast_env::defect;
 use holdfast_kv as kv;
 use holdfast_model::{LeaseId, RangeEpoch, RangeId};
-use holdfast_replica::{ProposeError, Recheck, Replica, Waited, ends_transactions};
+use holdfast_replica::{AuthRecheck, ClaimWaitResult, ProposeError, Replica, ends_transactions};
 use holdfast_runtime::Deadline;
 use holdfast_runtime::stages;
 
@@ -97,7 +97,7 @@ impl Executor {
         }
         // A command that waits for a transaction's key locks is authorized again afterwards, since
         // that transaction may attach keys to its lease.
-        let recheck: &Recheck<'_> = &move |rest| {
+        let recheck: &AuthRecheck<'_> = &move |rest| {
             let mut rest = rest.clone();
             Box::pin(async move {
                 is_fill(&rest)
@@ -113,7 +113,7 @@ impl Executor {
         // permit for one of the few threads that apply such transactions.
         let acquire_permit = || Box::pin(self.bulk.acquire(range, deadline));
         let permit = if is_bulk(command) { Some(acquire_permit().await?) } else { None };
-        let mut waited = Waited::default();
+        let mut waited = ClaimWaitResult::default();
         let mut proposed = replica.propose_items(command, deadline, &mut waited, recheck).await;
         if proposed == Err(ProposeError::DiskFull)
             && self.topology.local.accepts_writes_again(range)
@@ -218,7 +218,7 @@ impl Executor {
             return error;
         }
         // This lasts only until another node has taken over the range, so the request can wait.
-        if self.topology.local.is_leaving_for_room(range) {
+        if self.topology.local.is_transferring_for_space(range) {
             return ApiError::NotReady(format!(
                 "the disk of the leader of range {} is full; another node is taking over",
                 range.0
@@ -230,7 +230,7 @@ impl Executor {
     /// The reason why a range led by this node takes no writes until its disk has caught up.
     fn slow_disk_error(&self, range: RangeId, retry_after: Duration) -> ApiError {
         // Another node may lead already: this one learns of it only when its disk responds.
-        if self.topology.local.is_leaving_for_room(range) {
+        if self.topology.local.is_transferring_for_space(range) {
             return ApiError::NotReady(format!(
                 "the disk of the leader of range {} cannot keep up; another node is taking over",
                 range.0

@@ -21,7 +21,7 @@ mod pool;
 
 use std::sync::Arc;
 
-use holdfast_model::limits::{ANSWER_BYTES_MAX, REQUEST_BYTES_MAX};
+use holdfast_model::limits::{REQUEST_BYTES_MAX, RESPONSE_MEMORY_BYTES_MAX};
 use holdfast_runtime::Deadline;
 use holdfast_runtime::tls::Tenants;
 use tokio::sync::OwnedSemaphorePermit;
@@ -100,16 +100,16 @@ impl ResponseMemory {
     }
 
     /// Waits to reserve the maximum size of a response that takes several reads.
-    pub(crate) async fn answer_room(
+    pub(crate) async fn reserve_max_response(
         &self,
         keyspace: &str,
         deadline: Deadline,
     ) -> Result<ResponseReservation, ApiError> {
-        self.assembled.take(keyspace, ANSWER_BYTES_MAX, deadline).await
+        self.assembled.take(keyspace, RESPONSE_MEMORY_BYTES_MAX, deadline).await
     }
 
     /// Waits to reserve exactly `bytes` from `assembled`.
-    pub(crate) async fn hold_answer(
+    pub(crate) async fn reserve_response(
         &self,
         keyspace: &str,
         bytes: usize,
@@ -119,7 +119,11 @@ impl ResponseMemory {
     }
 
     /// Reserves `bytes` from `assembled` without waiting, but only if half of the pool stays free.
-    pub(crate) fn hold_spare(&self, keyspace: &str, bytes: usize) -> Option<HeldReservation> {
+    pub(crate) fn try_reserve_spare(
+        &self,
+        keyspace: &str,
+        bytes: usize,
+    ) -> Option<HeldReservation> {
         if self.assembled.all.available_permits().checked_sub(bytes)? < self.assembled.bytes_max / 2
         {
             return None;
@@ -133,7 +137,7 @@ impl ResponseMemory {
 
     /// Reserves memory for a response of `bytes` that a single read has returned, unless it is
     /// small.
-    pub(crate) fn hold_read(
+    pub(crate) fn try_reserve_read(
         &self,
         keyspace: &str,
         bytes: usize,
@@ -148,7 +152,11 @@ impl ResponseMemory {
     }
 
     /// Reserves memory for the large response to a write, if the pool has it.
-    pub(crate) fn hold_written(&self, keyspace: &str, bytes: usize) -> Option<HeldReservation> {
+    pub(crate) fn reserve_write_response(
+        &self,
+        keyspace: &str,
+        bytes: usize,
+    ) -> Option<HeldReservation> {
         if bytes <= SMALL_BYTES_MAX {
             return None;
         }
@@ -177,18 +185,18 @@ mod tests {
     #[test]
     fn reads_wait_for_what_writes_return_and_writes_wait_for_nothing() {
         let gateway = gateway_beside(Arc::new(Elsewhere::default()), 1);
-        assert_eq!(gateway.hold_written("", SMALL_BYTES_MAX), None);
+        assert_eq!(gateway.reserve_write_response("", SMALL_BYTES_MAX), None);
         let long = 2 * SMALL_BYTES_MAX;
-        let told = gateway.hold_written("", long).unwrap();
-        assert_eq!(gateway.hold_read("", long), Err(PoolExhausted));
-        assert!(gateway.hold_written("", long).is_some());
+        let told = gateway.reserve_write_response("", long).unwrap();
+        assert_eq!(gateway.try_reserve_read("", long), Err(PoolExhausted));
+        assert!(gateway.reserve_write_response("", long).is_some());
         assert_eq!(
-            gateway.hold_read("", long),
+            gateway.try_reserve_read("", long),
             Err(PoolExhausted),
             "the first one has not been sent"
         );
         drop(told);
-        assert!(gateway.hold_read("", long).is_ok());
+        assert!(gateway.try_reserve_read("", long).is_ok());
     }
 
     #[tokio::test]

@@ -41,7 +41,9 @@ use crate::router::{Router, fan_out};
 use crate::timing::RequestTimer;
 use crate::token::{Kind, SpanPosition, Token};
 use crate::topology::{Locator, RangeSpan, Topology, no_keyspace};
-use crate::types::{ApiError, Call, Header, Point, ReadLevel, ReadOptions, Scan, Staleness};
+use crate::types::{
+    ApiError, CallContext, Header, HistoryPoint, ReadLevel, ReadOptions, Scan, Staleness,
+};
 pub(crate) use folding::{Folding, skip_past_prefix};
 
 /// Minimum number of keys of a chunk, so that many ranges do not mean many round trips per key.
@@ -73,9 +75,9 @@ const ENTRY_HEAD_BYTES: usize = 72;
 /// [`ApiError::Compacted`] if a point is no longer readable.
 pub(crate) async fn read_interval(
     router: &Router,
-    call: &Call,
+    call: &CallContext,
     keyspace: KeyspaceId,
-    points: &[(Span, Point)],
+    points: &[(Span, HistoryPoint)],
     read: &RangeRead,
     bytes_max: usize,
 ) -> Result<(Vec<kv::Entry>, bool), ApiError> {
@@ -125,7 +127,7 @@ pub(crate) struct Cursor {
     /// The range, with its span of the hash ring.
     pub range_span: RangeSpan,
     /// Set by the first chunk, or by the resume token.
-    pub pinned: Option<Point>,
+    pub pinned: Option<HistoryPoint>,
     /// The range's time when its last chunk was read, and this node's monotonic time then.
     clock: Option<(u64, Duration)>,
     /// Entries that were read but not delivered.
@@ -148,7 +150,11 @@ enum LongEntry {
 }
 
 impl Cursor {
-    pub(crate) fn new(range_span: RangeSpan, pinned: Option<Point>, rest: &Interval) -> Self {
+    pub(crate) fn new(
+        range_span: RangeSpan,
+        pinned: Option<HistoryPoint>,
+        rest: &Interval,
+    ) -> Self {
         let rest = (!rest.is_empty()).then(|| rest.clone());
         Self {
             range_span,
@@ -171,9 +177,9 @@ impl Cursor {
     /// Returns a cursor for every range that owns part of a span in `points`.
     pub(crate) async fn at_points(
         router: &Router,
-        call: &Call,
+        call: &CallContext,
         keyspace: (&str, KeyspaceId),
-        points: &[(Span, Point)],
+        points: &[(Span, HistoryPoint)],
         interval: &Interval,
     ) -> Result<Vec<Self>, ApiError> {
         let mut seen: Vec<_> =
@@ -322,12 +328,12 @@ impl MergingScan {
     /// Reads the first chunk of every range that has no point yet.
     pub(crate) async fn pin(
         &mut self,
-        call: &Call,
+        call: &CallContext,
         context: ScanContext<'_>,
-        mut is_admitted: bool,
+        mut passed_rate_limit: bool,
     ) -> Result<(), ApiError> {
         while self.cursors.iter().any(|cursor| cursor.pinned.is_none() && cursor.needs_refill()) {
-            is_admitted |= self.refill(call, context, is_admitted).await?;
+            passed_rate_limit |= self.refill(call, context, passed_rate_limit).await?;
         }
         Ok(())
     }
@@ -337,21 +343,21 @@ impl MergingScan {
     /// rate limit.
     pub(crate) async fn fill(
         &mut self,
-        call: &Call,
+        call: &CallContext,
         context: ScanContext<'_>,
-        mut is_admitted: bool,
+        mut passed_rate_limit: bool,
     ) -> Result<PageBuilder, ApiError> {
         let soft_deadline = Deadline::after(call.deadline.remaining() / 2);
         let bytes = PAGE_HEAD_BYTES + self.cursors.len() * PAGE_RANGE_BYTES;
         let mut page =
             PageBuilder { entries: Vec::new(), prefixes: Vec::new(), bytes, common_prefix: None };
         loop {
-            let is_continuation = is_admitted && (page.len() == 0 || !self.folding.is_on());
+            let is_continuation = passed_rate_limit && (page.len() == 0 || !self.folding.is_on());
             let ranges = self.cursors.len();
             let refilled = self.refill(call, context, is_continuation).await;
             page.bytes += (self.cursors.len() - ranges) * PAGE_RANGE_BYTES;
             match refilled {
-                Ok(has_read) => is_admitted |= has_read,
+                Ok(has_read) => passed_rate_limit |= has_read,
                 Err(error) if page.len() > 0 && error.retry_after().is_some() => break,
                 Err(error) => return Err(error),
             }
@@ -469,9 +475,9 @@ impl MergingScan {
     /// attempt, unless they belong to a page that `passed_rate_limit`.
     async fn refill(
         &mut self,
-        call: &Call,
+        call: &CallContext,
         context: ScanContext<'_>,
-        is_admitted: bool,
+        passed_rate_limit: bool,
     ) -> Result<bool, ApiError> {
         let ScanContext { router, timer } = context;
         let count = self.cursors.len().max(1);
@@ -498,7 +504,7 @@ impl MergingScan {
                     let (topology, read) = (router.topology(), &self.read);
                     let level = *level.get_or_insert_with(|| topology.level_of(place, read));
                     let spec = topology.read_spec_at_level(place, read, level, None);
-                    ReadSpec { is_admitted, is_multi_range: count > 1, ..spec }
+                    ReadSpec { passed_rate_limit, is_multi_range: count > 1, ..spec }
                 }
                 // An empty range at revision 0 has no point to read at, nor anything to return.
                 pinned => ReadSpec {
@@ -506,7 +512,7 @@ impl MergingScan {
                     max_staleness: None,
                     min: pinned,
                     at: pinned,
-                    is_admitted,
+                    passed_rate_limit,
                     ..ReadSpec::default()
                 },
             };
@@ -522,7 +528,7 @@ impl MergingScan {
         for (index, served, at) in responses.into_iter().rev() {
             match served {
                 Ok(served) => self.accept(index, served, at)?,
-                Err(error) if has_read && !is_admitted && error.retry_after().is_some() => {}
+                Err(error) if has_read && !passed_rate_limit && error.retry_after().is_some() => {}
                 Err(error) => self.divide(router.topology(), index, error)?,
             }
         }

@@ -58,7 +58,7 @@ impl Authorizer {
         match self.allow_whole(replica, who, Verb::Backup) {
             Ok(()) => Ok(PageAccess::Everything),
             // Without the backup permission, a caller may still read the history of its own keys.
-            Err(error) if error.is_about_caller() && is_history => {
+            Err(error) if error.is_auth_failure() && is_history => {
                 let keys = Interval::prefix(&query.request.prefix);
                 self.allow_reading(replica, who, &keys).map_err(|_| error)?;
                 Ok(PageAccess::History)
@@ -103,7 +103,7 @@ impl Authorizer {
         }
         if let Some(rules) = self.cluster_rules(who)? {
             let keyspace = &self.keyspace_of(replica.options().range)?;
-            return rules.judge(who, Access::In { keyspace, verb, keys: Keys::None });
+            return rules.check_permission(who, Access::In { keyspace, verb, keys: Keys::None });
         }
         let reader = replica.reader();
         let has_users = reader.auth().map_err(engine_error)?.is_enabled();
@@ -111,7 +111,7 @@ impl Authorizer {
             return Ok(());
         }
         self.allow_role(replica, who, RequiredRole::Administrator).map_err(|error| {
-            if error.is_about_caller() {
+            if error.is_auth_failure() {
                 ApiError::Unauthenticated(OWN_USERS.into())
             } else {
                 error

@@ -47,8 +47,9 @@ impl Authorizer {
                 continue;
             }
             let owner = Identity::named(owner);
-            let may_write =
-                |keys| rules.judge(&owner, Access::In { keyspace, verb: Verb::Write, keys });
+            let may_write = |keys| {
+                rules.check_permission(&owner, Access::In { keyspace, verb: Verb::Write, keys })
+            };
             // `Keys::None` tests for any write permission in the keyspace. An owner without one,
             // such as a deleted user, cannot renew the lease anyway.
             if may_write(Keys::None).is_ok() {

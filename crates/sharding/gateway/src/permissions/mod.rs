@@ -27,13 +27,13 @@ use holdfast_env::{Clock, Entropy, defect};
 use holdfast_model::{ClusterMap, KeyspaceDescriptor, KeyspaceKind, RangeId, SYSTEM_KEYSPACE};
 use holdfast_runtime::Pool;
 
-use crate::audit::Who;
+use crate::audit::AuditedCaller;
 use crate::auth::{Access, Identity, Keys, Verb};
 use crate::disk::DiskReader;
 use crate::parts::GatewayParts;
 use crate::roles::{Roles, Rules};
 use crate::topology::Topology;
-use crate::types::{ApiError, Call, RequiredRole};
+use crate::types::{ApiError, CallContext, RequiredRole};
 use crate::users::Users;
 
 pub(crate) use backup::PageAccess;
@@ -102,20 +102,22 @@ impl Authorizer {
             return "";
         }
         let rules = self.roles.rules();
-        let is_proven = rules.as_deref().is_none_or(|rules| rules.is_proven(who));
-        if is_proven { who.name() } else { "" }
+        let is_authenticated = rules.as_deref().is_none_or(|rules| rules.is_authenticated(who));
+        if is_authenticated { who.name() } else { "" }
     }
 
     /// Returns the name of a caller and its kind of credential, for the audit log.
-    pub(crate) fn who(&self, identity: &Identity, keyspace: Option<&str>) -> Who {
-        let proven = identity.proof().kind();
+    pub(crate) fn who(&self, identity: &Identity, keyspace: Option<&str>) -> AuditedCaller {
+        let proven = identity.auth_method().kind();
         let tenant = identity.tenant().map(ToOwned::to_owned);
         // The client of a tenant is logged with its user name within that tenant.
         let own = identity.client_of_tenant().map_or(identity.name(), |client| client.user);
         match keyspace.and_then(|keyspace| self.user_of_keyspace(identity, keyspace)) {
-            Some(name) if identity.token().is_some() => Who { name, proven: "token", tenant },
-            Some(name) => Who { name, proven, tenant },
-            None => Who { name: own.to_owned(), proven, tenant },
+            Some(name) if identity.token().is_some() => {
+                AuditedCaller { name, proven: "token", tenant }
+            }
+            Some(name) => AuditedCaller { name, proven, tenant },
+            None => AuditedCaller { name: own.to_owned(), proven, tenant },
         }
     }
 
@@ -143,7 +145,7 @@ impl Authorizer {
             return Ok(());
         }
         match self.known_rules(who)?.as_deref() {
-            Some(rules) => rules.judge(who, access),
+            Some(rules) => rules.check_permission(who, access),
             None => Ok(()),
         }
     }
@@ -151,7 +153,7 @@ impl Authorizer {
     /// Whether every caller may do everything. Each request is authorized several times, so this
     /// must be cheap in a cluster without users: it costs three plain loads.
     pub(crate) fn allows_everyone(&self) -> bool {
-        self.roles.are_open(self.topology.map.revision())
+        self.roles.allow_everything(self.topology.map.revision())
     }
 
     /// Returns the rules by which to judge `who`. There are none before the cluster has users.
@@ -165,10 +167,11 @@ impl Authorizer {
     ) -> Result<Guard<Option<Arc<Rules>>>, ApiError> {
         let (roles, now) = (&self.roles, || self.clock.monotonic());
         let is_new = who.client_of_tenant().is_some_and(|client| roles.revision() < client.id);
-        let doubt = roles.doubt(&self.topology.map.peek(), now);
-        let doubt = doubt.or(is_new.then_some("this node does not know the tenant yet"));
-        match doubt.filter(|_| !who.is_system() && !who.is_always_administrator()) {
-            Some(doubt) => Err(ApiError::NotReady(doubt.into())),
+        let unreliable_reason = roles.unreliable_reason(&self.topology.map.peek(), now);
+        let unreliable_reason =
+            unreliable_reason.or(is_new.then_some("this node does not know the tenant yet"));
+        match unreliable_reason.filter(|_| !who.is_system() && !who.is_always_administrator()) {
+            Some(unreliable_reason) => Err(ApiError::NotReady(unreliable_reason.into())),
             None => Ok(roles.rules()),
         }
     }
@@ -177,14 +180,14 @@ impl Authorizer {
     /// replicas know. So an access that the cluster's rules deny is left to the replicas to decide.
     pub(crate) fn allow(
         &self,
-        call: &Call,
+        call: &CallContext,
         verb: Verb,
         keyspace: &str,
         keys: Keys<'_>,
     ) -> Result<(), ApiError> {
         match self.authorize(&call.identity, Access::In { keyspace, verb, keys }) {
             // Such a keyspace has no locks.
-            Err(error) if error.is_about_caller() && verb != Verb::Lock => {
+            Err(error) if error.is_auth_failure() && verb != Verb::Lock => {
                 if self.may_be_keyspace_user(&call.identity, keyspace) {
                     Ok(())
                 } else {
@@ -237,13 +240,13 @@ impl Authorizer {
     }
 
     /// Allows changes to the cluster as a whole.
-    pub(crate) fn require_cluster_admin(&self, call: &Call) -> Result<(), ApiError> {
+    pub(crate) fn require_cluster_admin(&self, call: &CallContext) -> Result<(), ApiError> {
         self.authorize(&call.identity, Access::Administer)
     }
 
     /// Allows changes to the keyspace of a range by the rules of the cluster alone, which takes no
     /// time.
-    pub(crate) fn allow_range(&self, call: &Call, range: RangeId) -> Result<(), ApiError> {
+    pub(crate) fn allow_range(&self, call: &CallContext, range: RangeId) -> Result<(), ApiError> {
         match self.topology.keyspace_of_range(range).filter(|keyspace| keyspace != SYSTEM_KEYSPACE)
         {
             Some(keyspace) => self.allow(call, Verb::Admin, &keyspace, Keys::None),
@@ -258,7 +261,7 @@ impl Authorizer {
     }
 
     /// The kind of a keyspace; `None` if the caller may not know of it, or this node does not.
-    pub(crate) fn kind_for(&self, call: &Call, keyspace: &str) -> Option<KeyspaceKind> {
+    pub(crate) fn kind_for(&self, call: &CallContext, keyspace: &str) -> Option<KeyspaceKind> {
         let kind = self.topology.kind_of(keyspace).ok()?;
         self.may_see_keyspace(&call.identity, keyspace).then_some(kind)
     }

@@ -12,13 +12,13 @@ use holdfast_kv::command::{EtcdAlarmAction, EtcdKeys, EtcdOperation, EtcdTxn, Tx
 
 use super::Authorizer;
 use crate::auth::{Keys, Verb};
-use crate::types::{ApiError, Call};
+use crate::types::{ApiError, CallContext};
 
 impl Authorizer {
     /// Checks the permissions for every key that an operation names.
     pub(crate) fn allow_operation(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         operation: &kv::Operation,
     ) -> Result<(), ApiError> {
@@ -41,12 +41,12 @@ impl Authorizer {
         }
     }
 
-    fn allow_txn(&self, call: &Call, keyspace: &str, txn: &Txn) -> Result<(), ApiError> {
+    fn allow_txn(&self, call: &CallContext, keyspace: &str, txn: &Txn) -> Result<(), ApiError> {
         for compare in &txn.compares {
             let keys = keys(&compare.key, &compare.end);
             // A compare can test a distributed lock instead of a key, and then needs that
             // permission.
-            let verb = if compare.names_lock() { Verb::Lock } else { Verb::Read };
+            let verb = if compare.is_lock_guard() { Verb::Lock } else { Verb::Read };
             self.allow(call, verb, keyspace, keys)?;
         }
         for step in txn.success.iter().chain(&txn.failure) {
@@ -66,7 +66,7 @@ impl Authorizer {
     /// returns previous entries also reads them.
     pub(crate) fn allow_etcd(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         txn: &EtcdTxn,
     ) -> Result<(), ApiError> {

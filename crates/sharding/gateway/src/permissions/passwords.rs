@@ -3,7 +3,7 @@
 //! There are two kinds of users. Those of the cluster are stored in range 0, the shard with the
 //! cluster's metadata. A keyspace that serves the etcd API can have its own, in its `AuthStore`.
 //!
-//! The *rules* are the cluster's users and their permissions at one revision. `is_right` checks a
+//! The *rules* are the cluster's users and their permissions at one revision. `check_password` checks a
 //! password on the threads of `password_pool`. Logins are queued fairly by their `Caller`: the
 //! range (shard) that stores the user, the claimed name and the remote address.
 
@@ -16,14 +16,14 @@ use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{BoxFuture, Deadline};
 
 use super::Authorizer;
-use crate::types::{ApiError, Call, Password};
+use crate::types::{ApiError, CallContext, Password};
 use crate::users::Caller;
 
 impl Authorizer {
     /// Hashes a password to store for a user.
     pub(crate) fn hash_password<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         password: Password,
     ) -> BoxFuture<'a, Result<Bytes, ApiError>> {
         Box::pin(async move {
@@ -38,7 +38,7 @@ impl Authorizer {
     }
 
     /// Generates a random key for signing tokens.
-    pub(crate) fn draw_token_key(&self) -> Bytes {
+    pub(crate) fn generate_token_key(&self) -> Bytes {
         let mut key = [0; AUTH_TOKEN_KEY_BYTES];
         self.entropy.fill(&mut key);
         Bytes::copy_from_slice(&key)
@@ -62,7 +62,7 @@ impl Authorizer {
         let entropy = &*self.entropy;
         // If the request is logged as slow, the time from here on is shown as a wait for admission.
         let _wait = stages::wait(Stage::Admission);
-        if !self.users.is_right(auth, caller, password, pool, entropy, deadline).await? {
+        if !self.users.check_password(auth, caller, password, pool, entropy, deadline).await? {
             return Ok(None);
         }
         self.users.token_for(auth, caller.name, clock, entropy).ok_or_else(off).map(Some)
@@ -71,7 +71,7 @@ impl Authorizer {
     /// Makes a token for a user of the cluster; `None` if the password is wrong.
     pub(crate) async fn log_in_to_cluster(
         &self,
-        call: &Call,
+        call: &CallContext,
         name: &str,
         password: &Password,
     ) -> Result<Option<String>, ApiError> {
@@ -85,7 +85,7 @@ impl Authorizer {
         let entropy = &*self.entropy;
         let users = &self.users;
         let checked =
-            users.is_right_in_cluster(&rules, caller, password, pool, entropy, call.deadline);
+            users.check_cluster_password(&rules, caller, password, pool, entropy, call.deadline);
         let _wait = stages::wait(Stage::Admission);
         if !checked.await? {
             return Ok(None);

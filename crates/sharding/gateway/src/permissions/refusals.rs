@@ -22,7 +22,7 @@ use holdfast_runtime::{BoxFuture, Deadline, sleep};
 
 use super::Authorizer;
 use crate::auth::Identity;
-use crate::types::{ApiError, Reply};
+use crate::types::{ApiError, ApiFuture};
 
 /// Shortest wait.
 const WAIT_MIN: Duration = Duration::from_millis(1);
@@ -40,7 +40,7 @@ impl Authorizer {
     pub(crate) fn reject_not_before(&self, who: &Identity) -> Option<Deadline> {
         // Not if everyone may do everything, or if the credentials cannot be those of a keyspace's
         // own user.
-        let may_query_replicas = !self.allows_everyone() && who.may_be_of_keyspace();
+        let may_query_replicas = !self.allows_everyone() && who.may_be_keyspace_user();
         may_query_replicas.then(|| Deadline::after(REPLICA_LATENCY))
     }
 
@@ -52,7 +52,7 @@ impl Authorizer {
         from: Option<Deadline>,
     ) -> BoxFuture<'_, ApiError> {
         Box::pin(async move {
-            if error.is_about_caller() {
+            if error.is_auth_failure() {
                 let mut spread_us = WAIT_SPREAD_US;
                 if let Some(from) = from {
                     from.wait().await;
@@ -71,7 +71,7 @@ impl Authorizer {
         &'a self,
         call: impl Future<Output = Result<T, ApiError>> + Send + 'a,
         from: Option<Deadline>,
-    ) -> Reply<'a, T> {
+    ) -> ApiFuture<'a, T> {
         Box::pin(Delayed::Running { call, authorizer: self, from })
     }
 }
@@ -117,7 +117,7 @@ mod tests {
     use holdfast_wire::v1::change_users_request::Change;
 
     use super::*;
-    use crate::api::{Call, Get, Scan};
+    use crate::api::{CallContext, Get, Scan};
     use crate::forward::{ForwardError, ForwardSender};
     use crate::testing::{Forwarded, call, gateway_hiding};
     use crate::users::Password;
@@ -170,11 +170,11 @@ mod tests {
     async fn a_refusal_takes_as_long_whether_or_not_the_keyspace_exists() {
         let other = Arc::new(Slow::default());
         let gateway = gateway_hiding(other.clone());
-        let showing = |token: &[u8]| Identity::ANONYMOUS.showing(token);
+        let presenting_token = |token: &[u8]| Identity::ANONYMOUS.presenting_token(token);
         let callers = [
             (Identity::ANONYMOUS, 0),
-            (showing(b"hft_nonsense"), 0),
-            (showing(b"nonsense"), 32),
+            (presenting_token(b"hft_nonsense"), 0),
+            (presenting_token(b"nonsense"), 32),
             (Identity::named("ben"), 32),
         ];
         for (identity, questions) in callers {
@@ -185,10 +185,10 @@ mod tests {
             for keyspace in ["hidden", "missing"] {
                 let mut times = Vec::new();
                 for _ in 0..32 {
-                    let call = Call { identity: identity.clone(), ..call() };
+                    let call = CallContext { identity: identity.clone(), ..call() };
                     let get = Get { keyspace: keyspace.into(), key: "k".into(), ..Get::default() };
                     let (error, took) = timed(gateway.get(&call, get)).await;
-                    assert!(error.is_some_and(|error| error.is_about_caller()));
+                    assert!(error.is_some_and(|error| error.is_auth_failure()));
                     times.push(took);
                 }
                 times.sort_unstable();
@@ -207,7 +207,7 @@ mod tests {
         for (time, direct) in [(TICK, false), (HOUR, true)] {
             for keyspace in ["hidden", "missing"] {
                 let (identity, deadline) = (Identity::named("ben"), Deadline::after(time));
-                let call = Call { identity, deadline, direct };
+                let call = CallContext { identity, deadline, direct };
                 let get = Get { keyspace: keyspace.into(), key: "k".into(), ..Get::default() };
                 let told = gateway.get(&call, get).await.err().map(|error| error.to_string());
                 let expected = Some(ApiError::PermissionDenied.to_string());
@@ -220,7 +220,7 @@ mod tests {
     async fn a_login_that_another_node_does_not_answer_in_time_says_so() {
         let gateway = gateway_hiding(Arc::new(Slow::default()));
         let (identity, deadline) = (Identity::ANONYMOUS, Deadline::after(TICK));
-        let call = Call { identity, deadline, direct: false };
+        let call = CallContext { identity, deadline, direct: false };
         let login = gateway.authenticate(&call, "hidden", "ben".into(), Password::new("guess"));
         let error = login.await.err();
         assert!(matches!(error, Some(ApiError::Deadline(_))), "{error:?}");
@@ -233,7 +233,7 @@ mod tests {
             let change = Some(Change::AddRole("new".to_owned()));
             v1::ChangeUsersRequest { change }
         };
-        let nobody = Call { identity: Identity::ANONYMOUS, ..call() };
+        let nobody = CallContext { identity: Identity::ANONYMOUS, ..call() };
         let scan = async { gateway.scan(&nobody, Scan::default()).next().await.unwrap() };
         let refused = [
             timed(scan).await,
@@ -243,7 +243,7 @@ mod tests {
             timed(gateway.change_users(&nobody, change())).await,
         ];
         for (error, took) in refused {
-            assert!(error.as_ref().is_some_and(ApiError::is_about_caller), "{error:?}");
+            assert!(error.as_ref().is_some_and(ApiError::is_auth_failure), "{error:?}");
             assert!(took >= WAIT_MIN, "{error:?} after {took:?}");
         }
         let anna = call();

@@ -304,13 +304,13 @@ impl Authorizer {
         name: &Bytes,
         changes: &mut Receiver<u64>,
     ) -> ApiError {
-        let judge = || {
+        let check_permission = || {
             let auth = replica.reader().auth().map_err(engine_error)?;
             let caller = self.checked_caller(replica.options().range, &auth, who)?;
             caller.map_or(Ok(()), |caller| caller.locks(name))
         };
         while changes.changed().await.is_ok() {
-            if let Err(refused) = judge() {
+            if let Err(refused) = check_permission() {
                 return refused;
             }
         }
@@ -501,7 +501,7 @@ impl Caller<'_> {
         match self {
             Self::OfKeyspace { .. } => Ok(()),
             Self::OfCluster { rules, who, keyspace } => {
-                rules.judge(who, Access::In { keyspace, verb, keys })
+                rules.check_permission(who, Access::In { keyspace, verb, keys })
             }
         }
     }
@@ -662,7 +662,7 @@ impl Caller<'_> {
     fn txn(&self, txn: &Txn) -> Result<(), ApiError> {
         for compare in &txn.compares {
             match compare.end.is_empty() {
-                _ if compare.names_lock() => {
+                _ if compare.is_lock_guard() => {
                     self.check_read_locks(EtcdKeys::One(compare.key.clone()))?
                 }
                 true => self.check_read_key(&compare.key)?,

@@ -23,11 +23,11 @@ use holdfast_runtime::BoxFuture;
 use holdfast_wire::peer::v1::forward_request::Work;
 use holdfast_wire::peer::v1::{ForwardRequest, ForwardResponse};
 
-use super::{Destination, RetryBackoff, Router, answer_by, forward_error, messages};
+use super::{Destination, RetryBackoff, Router, forward_error, messages, response_deadline};
 use crate::auth::Identity;
 use crate::query::CommandResult;
 use crate::topology::Locator;
-use crate::types::{ApiError, ApiResponse, Call};
+use crate::types::{ApiError, ApiResponse, CallContext};
 
 /// The response of a coordinator.
 pub(crate) type CoordinatorResult = Result<ApiResponse<kv::Outcome>, ApiError>;
@@ -35,14 +35,14 @@ pub(crate) type CoordinatorResult = Result<ApiResponse<kv::Outcome>, ApiError>;
 /// The function that runs a command as the coordinator, at a replica of this node. If its error
 /// names a leader or a split, that must be about the range of this replica.
 pub(crate) type Coordinate<'a> =
-    &'a (dyn Fn(Replica, Call, kv::Command) -> BoxFuture<'static, CoordinatorResult> + Sync);
+    &'a (dyn Fn(Replica, CallContext, kv::Command) -> BoxFuture<'static, CoordinatorResult> + Sync);
 
 impl Router {
     /// Sends `command` to the coordinator at the leader of `locator`, or passes it to `here` if
     /// this node leads. It is retried only if it certainly changed nothing.
     pub(crate) async fn ask_coordinator(
         &self,
-        call: &Call,
+        call: &CallContext,
         locator: Locator<'_>,
         command: &kv::Command,
         here: Coordinate<'_>,
@@ -88,18 +88,18 @@ impl Router {
         request: ForwardRequest,
         here: Coordinate<'_>,
     ) -> Result<ForwardResponse, ApiError> {
-        self.topology.local.admit()?;
+        self.topology.local.check_serving()?;
         let home = self.topology.require_local_voter(RangeId(request.range_id))?;
         let time = Duration::from_millis(request.deadline_ms);
         // Slightly before the sender's deadline, so that the response arrives in time.
-        let deadline = answer_by(self.validator.limits.deadline(Some(time)));
+        let deadline = response_deadline(self.validator.limits.deadline(Some(time)));
         let identity = Identity::of_peer(&request.user, request.token.as_deref());
         let Some(Work::Command(bytes)) = request.work else {
             return Err(ApiError::Malformed("a forwarded request has no command".into()));
         };
         let command = self.forwarded_command(&identity, bytes)?;
         // `direct: false` allows forwarding to other nodes.
-        let call = Call { identity, deadline, direct: false };
+        let call = CallContext { identity, deadline, direct: false };
         let ApiResponse { header, value } = here(home, call, command).await?;
         Ok(messages::command_result_message(CommandResult { header, items: vec![Ok(value)] }))
     }
@@ -108,7 +108,7 @@ impl Router {
     pub(crate) async fn propose_at(
         &self,
         replica: &Replica,
-        call: &Call,
+        call: &CallContext,
         mut command: kv::Command,
     ) -> CoordinatorResult {
         let proposing = self.executor.propose(replica, &call.identity, &mut command, call.deadline);

@@ -20,7 +20,7 @@ use super::messages::{
     command_result_message, failed_wait_message, read_from, read_response_message,
 };
 use super::pages::page_of;
-use super::{Router, answer_by};
+use super::{Router, response_deadline};
 use crate::auth::Identity;
 use crate::query::Query;
 use crate::types::ApiError;
@@ -31,7 +31,7 @@ impl Router {
         &self,
         request: ForwardRequest,
     ) -> Result<ForwardResponse, ApiError> {
-        self.topology.local.admit()?;
+        self.topology.local.check_serving()?;
         // A backup's request for a page of data arrives as a read, but is served separately.
         if let Some(page) = page_of(&request) {
             return Box::pin(self.serve_page(&request, page)).await;
@@ -39,7 +39,7 @@ impl Router {
         let replica = self.topology.require_local_voter(RangeId(request.range_id))?;
         let time = Duration::from_millis(request.deadline_ms);
         // Slightly before the sender's deadline, so that the response arrives in time.
-        let deadline = answer_by(self.validator.limits.deadline(Some(time)));
+        let deadline = response_deadline(self.validator.limits.deadline(Some(time)));
         let who = &Identity::of_peer(&request.user, request.token.as_deref());
         match request.work {
             Some(Work::Command(bytes)) => {
@@ -58,7 +58,7 @@ impl Router {
                 let command = &mut self.forwarded_command(who, bytes)?;
                 // The maximum deadline does not apply: a restarted wait would lose its queue
                 // position.
-                let deadline = answer_by(time);
+                let deadline = response_deadline(time);
                 // Set once the caller is in the lock's queue, which a failure reports to the
                 // sender.
                 let mut is_queued = false;

@@ -5,7 +5,7 @@
 //!
 //! A *range* is a shard. A `Locator` addresses the lock, and `topology` resolves it to its current
 //! range. A *wait* is one blocking request, and its *owner* is the ID that the client has chosen
-//! for it. `LockStanding::Absent` means that the owner neither holds the lock nor is queued.
+//! for it. `LockOwnerStatus::Absent` means that the owner neither holds the lock nor is queued.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use super::{Destination, Router, forward_error, messages};
 use crate::local::{Leadership, leader_lost, step_deadline};
 use crate::query::{CommandResult, lock_outcome};
 use crate::topology::Locator;
-use crate::types::{ApiError, Call, Header};
+use crate::types::{ApiError, CallContext, Header};
 
 /// Maximum number of waits that a node forwards at a time. Each takes a stream of a connection
 /// between nodes, and at least half of those must stay free for reads.
@@ -42,7 +42,7 @@ impl Router {
     /// [`ApiError::OutcomeUnknown`] if the wait has failed and its queue entry may remain.
     pub(crate) async fn acquire_waiting(
         &self,
-        call: &Call,
+        call: &CallContext,
         locator: Locator<'_>,
         acquire: LockAcquire,
     ) -> Result<(Header, kv::LockOutcome), ApiError> {
@@ -61,7 +61,7 @@ impl Router {
     /// after an error.
     async fn acquire_at_leaders(
         &self,
-        call: &Call,
+        call: &CallContext,
         locator: Locator<'_>,
         acquire: LockAcquire,
         is_queued: &mut bool,
@@ -81,7 +81,7 @@ impl Router {
             let error = match response.and_then(CommandResult::single).and_then(lock_outcome) {
                 // Nodes of version 0.1.0 end a wait at their maximum deadline.
                 Ok((_, lock))
-                    if lock.standing == kv::LockStanding::Absent
+                    if lock.standing == kv::LockOwnerStatus::Absent
                         && call.deadline.remaining() > REST_MIN =>
                 {
                     continue;
@@ -95,9 +95,9 @@ impl Router {
                 }
                 Err(error) => error,
             };
-            // `is_elsewhere`: the replica did nothing, and another one may serve the request. Give
+            // `may_retry_elsewhere`: the replica did nothing, and another one may serve the request. Give
             // up if the range has been without a leader for too long.
-            if error.is_elsewhere() {
+            if error.may_retry_elsewhere() {
                 self.check_has_leader(locator, &mut leadership)?;
             }
             hint = self.back_off_or_fail(call, &mut retries, error).await?;
@@ -107,7 +107,7 @@ impl Router {
     /// Waits at the presumed leader.
     async fn acquire_once(
         &self,
-        call: &Call,
+        call: &CallContext,
         locator: Locator<'_>,
         hint: Option<NodeId>,
         command: &mut kv::Command,
@@ -232,7 +232,7 @@ mod tests {
                     }
                     Attempt::CutShort => {
                         sleep(REQUEST_DEADLINE_MAX).await;
-                        Ok(response(kv::LockStanding::Absent))
+                        Ok(response(kv::LockOwnerStatus::Absent))
                     }
                     Attempt::Broken => {
                         sleep(Duration::from_secs(3_600)).await;
@@ -253,10 +253,10 @@ mod tests {
         }
     }
 
-    const HELD: kv::LockStanding = kv::LockStanding::Held { token: Revision(7) };
+    const HELD: kv::LockOwnerStatus = kv::LockOwnerStatus::Held { token: Revision(7) };
     const NO_LEADER: Attempt = Attempt::Deposed { is_queued: false };
 
-    fn response(standing: kv::LockStanding) -> peer::ForwardResponse {
+    fn response(standing: kv::LockOwnerStatus) -> peer::ForwardResponse {
         let state = kv::LockState::default();
         let lock = kv::LockOutcome { standing, expires_at_ms: 0, changed: true, state };
         let items = vec![Ok(kv::Outcome::Lock(lock))];
@@ -268,7 +268,7 @@ mod tests {
         gateway_beside(Arc::new(leader), 1).services.router.clone()
     }
 
-    async fn wait(router: &Router, time: Duration) -> Result<kv::LockStanding, ApiError> {
+    async fn wait(router: &Router, time: Duration) -> Result<kv::LockOwnerStatus, ApiError> {
         let acquire = LockAcquire {
             name: "lock".into(),
             owner: "owner".into(),
@@ -277,7 +277,7 @@ mod tests {
             ..LockAcquire::default()
         };
         let locator = Locator::Position { keyspace: "", position: 0 };
-        let call = Call { deadline: Deadline::after(time), ..call() };
+        let call = CallContext { deadline: Deadline::after(time), ..call() };
         Ok(router.acquire_waiting(&call, locator, acquire).await?.1.standing)
     }
 

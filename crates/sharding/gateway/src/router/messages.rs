@@ -32,7 +32,7 @@ use crate::limits::at_most;
 use crate::query::{
     CommandResult, Page, Query, QueryResult, ReadResponse, ReadSpec, UnchangedQuery, refused,
 };
-use crate::types::{ApiError, LeaseState, ListedLease, Password, Point, RequiredRole};
+use crate::types::{ApiError, HistoryPoint, LeaseState, ListedLease, Password, RequiredRole};
 use crate::wire_form::{WireForm, structs};
 
 /// Encodes a read for another node.
@@ -71,7 +71,7 @@ pub(super) fn read_message(spec: &ReadSpec, query: &Query) -> peer::ForwardRead 
         at_revision: at.revision.0,
         at_clock_ms: at.clock_ms,
         lease_keys: matches!(query, Query::Lease { keys: true, .. }),
-        admitted: spec.is_admitted,
+        admitted: spec.passed_rate_limit,
         one_of_many: spec.is_multi_range,
         epoch: spec.epoch.0,
         query: Some(peer_query),
@@ -82,7 +82,7 @@ pub(super) fn read_message(spec: &ReadSpec, query: &Query) -> peer::ForwardRead 
 pub(super) fn read_from(message: peer::ForwardRead) -> Result<(ReadSpec, Query), ApiError> {
     let point = |revision: u64, clock_ms: u64| {
         let some = revision != 0 || clock_ms != 0;
-        some.then_some(Point { revision: Revision(revision), clock_ms })
+        some.then_some(HistoryPoint { revision: Revision(revision), clock_ms })
     };
     let bound = message.max_staleness_ms;
     let spec = ReadSpec {
@@ -90,7 +90,7 @@ pub(super) fn read_from(message: peer::ForwardRead) -> Result<(ReadSpec, Query),
         max_staleness: (bound != 0).then(|| Duration::from_millis(bound)),
         min: point(message.min_revision, message.min_clock_ms),
         at: point(message.at_revision, message.at_clock_ms),
-        is_admitted: message.admitted,
+        passed_rate_limit: message.admitted,
         is_multi_range: message.one_of_many,
         epoch: RangeEpoch(message.epoch),
         ..ReadSpec::default()
@@ -246,12 +246,12 @@ impl WireForm<peer::ForwardNamedLock> for (Bytes, kv::LockState) {
 fn unchanged_message(query: &UnchangedQuery) -> peer::ForwardUnchanged {
     let kv::KeySet { keys, intervals } = query.keys.clone();
     let intervals = intervals.into_iter().map(|(start, end)| peer::ForwardInterval { start, end });
-    let Point { revision, clock_ms } = query.since;
+    let HistoryPoint { revision, clock_ms } = query.since;
     peer::ForwardUnchanged { revision: revision.0, clock_ms, keys, intervals: intervals.collect() }
 }
 
 fn unchanged_from(message: peer::ForwardUnchanged) -> UnchangedQuery {
-    let since = Point { revision: Revision(message.revision), clock_ms: message.clock_ms };
+    let since = HistoryPoint { revision: Revision(message.revision), clock_ms: message.clock_ms };
     let intervals = message.intervals.into_iter().map(|one| (one.start, one.end)).collect();
     UnchangedQuery { since, keys: kv::KeySet { keys: message.keys, intervals } }
 }
@@ -330,9 +330,9 @@ mod tests {
         let spec = ReadSpec {
             level: ReadLevel::Follower,
             max_staleness: Some(Duration::from_millis(250)),
-            min: Some(Point { revision: Revision(4), clock_ms: 9 }),
-            at: Some(Point { revision: Revision(3), clock_ms: 0 }),
-            is_admitted: true,
+            min: Some(HistoryPoint { revision: Revision(4), clock_ms: 9 }),
+            at: Some(HistoryPoint { revision: Revision(3), clock_ms: 0 }),
+            passed_rate_limit: true,
             is_multi_range: true,
             epoch: RangeEpoch(3),
             ..ReadSpec::default()

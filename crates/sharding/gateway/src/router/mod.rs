@@ -50,7 +50,7 @@ use holdfast_kv as kv;
 use holdfast_model::{NodeId, RangeId, ReplicaRole, millis};
 use holdfast_replica::{Replica, ReplicationState, Role};
 use holdfast_runtime::stages::{self, Stage};
-use holdfast_runtime::{Deadline, apart};
+use holdfast_runtime::{Deadline, out_of_line};
 use holdfast_wire::peer::v1 as peer;
 use holdfast_wire::peer::v1::forward_request::Work;
 use tokio::sync::Semaphore;
@@ -65,12 +65,12 @@ use crate::permissions::Authorizer;
 use crate::query::{CommandResult, ItemResult, Query, QueryResult, ReadResponse, ReadSpec};
 use crate::timing::{add_trace_id, reported_times};
 use crate::topology::{Locator, Target, Topology, not_hosted, with_id};
-use crate::types::{ApiError, Call, Header, ReadLevel, SessionTag};
+use crate::types::{ApiError, CallContext, Header, ReadLevel, SessionTag};
 use crate::validation::Validator;
 use failures::RecentFailures;
 use leaderless::LeaderlessVoters;
 use seen_revisions::SeenRevisions;
-pub use seen_revisions::ShownRevisions;
+pub use seen_revisions::SeenRevisionsView;
 use sessions::lacks_session;
 use suspension::{MapRefresher, SUSPENDED_WAIT};
 
@@ -158,7 +158,7 @@ impl Router {
     /// Executes one operation, under the sequence number of `session` if there is one.
     pub(crate) async fn execute_operation(
         &self,
-        call: &Call,
+        call: &CallContext,
         locator: Locator<'_>,
         session: Option<SessionTag>,
         operation: impl Into<kv::Operation>,
@@ -176,7 +176,7 @@ impl Router {
     /// [`ApiError::Split`] at once if no single range holds `locator` any more.
     pub(crate) async fn execute(
         &self,
-        call: &Call,
+        call: &CallContext,
         locator: Locator<'_>,
         mut command: kv::Command,
     ) -> Result<CommandResult, ApiError> {
@@ -192,7 +192,8 @@ impl Router {
                 Ok(target) => {
                     command.epoch = target.expected_epoch.0;
                     let attempt =
-                        apart(pin!(self.execute_once(call, &target, hint, &mut command))).await;
+                        out_of_line(pin!(self.execute_once(call, &target, hint, &mut command)))
+                            .await;
                     match attempt {
                         Ok(mut proposed) => match proposed.misrouted_error() {
                             Some(error) if !call.direct => {
@@ -232,7 +233,7 @@ impl Router {
     /// [`ApiError::Split`] at once if no single range holds `locator` any more.
     pub(crate) async fn read(
         &self,
-        call: &Call,
+        call: &CallContext,
         locator: Locator<'_>,
         spec: &ReadSpec,
         query: &Query,
@@ -269,7 +270,7 @@ impl Router {
             hint = match self.back_off_or_fail(call, &mut retries, error).await {
                 Ok(hint) => hint,
                 // "Too stale" is more informative than that another replica is unreachable.
-                Err(error) if error.is_elsewhere() => return Err(too_stale.unwrap_or(error)),
+                Err(error) if error.may_retry_elsewhere() => return Err(too_stale.unwrap_or(error)),
                 Err(error) => return Err(error),
             };
             // A replica that cannot confirm a read may be the only one cut off from the leader.
@@ -281,15 +282,15 @@ impl Router {
     /// Returns the leader to try next, if the error has a hint.
     pub(crate) async fn back_off_or_fail(
         &self,
-        call: &Call,
+        call: &CallContext,
         retries: &mut RetryBackoff,
         error: ApiError,
     ) -> Result<Option<NodeId>, ApiError> {
-        if call.direct || !error.is_elsewhere() {
+        if call.direct || !error.may_retry_elsewhere() {
             return Err(error);
         }
         assert!(!error.is_unknown(), "an operation that may have happened is retried: {error}");
-        self.topology.local.admit()?;
+        self.topology.local.check_serving()?;
         let is_suspended = error == ApiError::Suspended;
         let _wait = stages::wait(if is_suspended { Stage::Admission } else { Stage::Forwarding });
         if is_suspended {
@@ -308,7 +309,7 @@ impl Router {
 
     async fn execute_once(
         &self,
-        call: &Call,
+        call: &CallContext,
         target: &Target,
         hint: Option<NodeId>,
         command: &mut kv::Command,
@@ -334,7 +335,7 @@ impl Router {
 
     async fn read_once(
         &self,
-        call: &Call,
+        call: &CallContext,
         target: &Target,
         destination: Result<Destination, ApiError>,
         spec: &ReadSpec,
@@ -345,7 +346,7 @@ impl Router {
                 let who = &call.identity;
                 let read =
                     self.executor.query(&replica, who, spec, query, call.deadline, pending());
-                apart(pin!(read)).await
+                out_of_line(pin!(read)).await
             }
             Destination::Local(replica) => {
                 self.read_locally(&replica, &call.identity, spec, query, call.deadline).await
@@ -378,7 +379,7 @@ impl Router {
         let limit =
             if waits_for_leader { deadline.min(Deadline::after(CUT_OFF_MAX)) } else { deadline };
         let wait_until_disconnected = self.wait_until_disconnected(replica, spec);
-        let served = apart(pin!(self.executor.query(
+        let served = out_of_line(pin!(self.executor.query(
             replica,
             who,
             spec,
@@ -398,7 +399,7 @@ impl Router {
     /// Chooses the node that executes a command: the leader, as far as it is known.
     fn route_to_leader(
         &self,
-        call: &Call,
+        call: &CallContext,
         target: &Target,
         hint: Option<NodeId>,
     ) -> Result<Destination, ApiError> {
@@ -408,7 +409,7 @@ impl Router {
     /// Does the same for a caller that has looked up this node's voter.
     fn route_to_leader_with(
         &self,
-        call: &Call,
+        call: &CallContext,
         target: &Target,
         hint: Option<NodeId>,
         local: Option<Replica>,
@@ -435,7 +436,7 @@ impl Router {
     /// the range, or else another host.
     fn route_read(
         &self,
-        call: &Call,
+        call: &CallContext,
         target: &Target,
         hint: Option<NodeId>,
         at_leader: bool,
@@ -505,7 +506,7 @@ impl Router {
     /// Sends `work` to `node`, with the remaining time of the request.
     async fn send(
         &self,
-        call: &Call,
+        call: &CallContext,
         range: RangeId,
         node: NodeId,
         work: Work,
@@ -546,7 +547,7 @@ impl Router {
 
     fn forward_request(
         &self,
-        call: &Call,
+        call: &CallContext,
         range: RangeId,
         work: Work,
         left: Duration,
@@ -575,7 +576,7 @@ fn leader_of(replica: &Replica) -> Option<NodeId> {
 }
 
 /// Returns the deadline for the work on a request whose response is due in `time`.
-pub fn answer_by(time: Duration) -> Deadline {
+pub fn response_deadline(time: Duration) -> Deadline {
     Deadline::after(time - (time / 10).min(RESPONSE_MARGIN_MAX))
 }
 
@@ -586,7 +587,7 @@ fn assert_not_executed(proposed: &CommandResult) {
 }
 
 /// Converts the error of a forwarded mutation that got no response.
-fn forward_error(error: ForwardError, call: &Call) -> ApiError {
+fn forward_error(error: ForwardError, call: &CallContext) -> ApiError {
     match error {
         ForwardError::NotSent(..) => ApiError::NoQuorum(error.to_string()),
         ForwardError::Unknown(..) => ApiError::OutcomeUnknown {

@@ -230,9 +230,9 @@ impl WireForm<peer::ForwardLock> for kv::LockOutcome {
     fn into_wire(self) -> peer::ForwardLock {
         let Self { standing, expires_at_ms, changed, state } = self;
         let (token, waiting, ahead) = match standing {
-            kv::LockStanding::Held { token } => (token.0, false, 0),
-            kv::LockStanding::Waiting { ahead } => (0, true, ahead),
-            kv::LockStanding::Absent => (0, false, 0),
+            kv::LockOwnerStatus::Held { token } => (token.0, false, 0),
+            kv::LockOwnerStatus::Waiting { ahead } => (0, true, ahead),
+            kv::LockOwnerStatus::Absent => (0, false, 0),
         };
         let state = Some(state.into_wire());
         peer::ForwardLock { token, waiting, ahead, expires_at_ms, changed, state }
@@ -241,9 +241,9 @@ impl WireForm<peer::ForwardLock> for kv::LockOutcome {
     fn from_wire(message: peer::ForwardLock) -> Result<Self, ApiError> {
         let peer::ForwardLock { token, waiting, ahead, expires_at_ms, changed, state } = message;
         let standing = match (token, waiting) {
-            (0, false) => kv::LockStanding::Absent,
-            (0, true) => kv::LockStanding::Waiting { ahead },
-            _ => kv::LockStanding::Held { token: Revision(token) },
+            (0, false) => kv::LockOwnerStatus::Absent,
+            (0, true) => kv::LockOwnerStatus::Waiting { ahead },
+            _ => kv::LockOwnerStatus::Held { token: Revision(token) },
         };
         let state = WireForm::from_wire(state.unwrap_or_default())?;
         Ok(Self { standing, expires_at_ms, changed, state })
@@ -364,7 +364,10 @@ mod tests {
                 changed: true,
                 results: steps(),
                 results_lost: false,
-                across: Some(Box::new(kv::Across { revisions: vec![0, 5], ..<_>::default() })),
+                across: Some(Box::new(kv::CrossRangeDetails {
+                    revisions: vec![0, 5],
+                    ..<_>::default()
+                })),
             }),
             kv::Outcome::Voted(Box::new(kv::command::Vote { holds: true, ..<_>::default() })),
             kv::Outcome::Resolved(Some(false)),
@@ -384,9 +387,9 @@ mod tests {
                 expires_at_ms: 3,
                 is_foreign: false,
             }]),
-            kv::Outcome::Lock(lock(kv::LockStanding::Held { token: Revision(8) })),
-            kv::Outcome::Lock(lock(kv::LockStanding::Waiting { ahead: 2 })),
-            kv::Outcome::Lock(lock(kv::LockStanding::Absent)),
+            kv::Outcome::Lock(lock(kv::LockOwnerStatus::Held { token: Revision(8) })),
+            kv::Outcome::Lock(lock(kv::LockOwnerStatus::Waiting { ahead: 2 })),
+            kv::Outcome::Lock(lock(kv::LockOwnerStatus::Absent)),
             kv::Outcome::Session { idle_max_ms: 900_000 },
             kv::Outcome::Compacted { oldest: Revision(4) },
             kv::Outcome::Alarms(vec![kv::Alarm { kind: EtcdAlarmKind::Corrupt, member: 9 }]),
@@ -446,7 +449,7 @@ mod tests {
             let here = refused(&refusal);
             let there = from_message(to_message(Err(here.clone()))).unwrap_err();
             assert_eq!(there.info(), here.info());
-            assert_eq!(there.is_elsewhere(), here.is_elsewhere());
+            assert_eq!(there.may_retry_elsewhere(), here.may_retry_elsewhere());
         }
     }
 
@@ -459,7 +462,7 @@ mod tests {
             assert_eq!(from_message(to_message(Err(here.clone()))), Err(here));
         }
         let denied = refused(&kv::Refusal::Auth(R::PermissionDenied));
-        assert!(from_message(to_message(Err(denied))).unwrap_err().is_about_caller());
+        assert!(from_message(to_message(Err(denied))).unwrap_err().is_auth_failure());
     }
 
     #[test]
@@ -477,8 +480,8 @@ mod tests {
     #[test]
     fn only_a_wrong_span_is_looked_for_elsewhere() {
         let wrong = kv::Refusal::WrongSpan { epoch: holdfast_model::RangeEpoch(3) };
-        assert!(refused(&wrong).is_elsewhere());
-        assert!(!refused(&kv::Refusal::LeaseNotFound).is_elsewhere());
-        assert!(!refused(&kv::Refusal::SessionExpired).is_elsewhere());
+        assert!(refused(&wrong).may_retry_elsewhere());
+        assert!(!refused(&kv::Refusal::LeaseNotFound).may_retry_elsewhere());
+        assert!(!refused(&kv::Refusal::SessionExpired).may_retry_elsewhere());
     }
 }

@@ -20,18 +20,18 @@ use holdfast_wire::peer::v1::{ForwardRead, ForwardRequest, ForwardResponse};
 use holdfast_wire::v1;
 use prost::Message;
 
-use super::{Destination, RetryBackoff, Router, answer_by};
+use super::{Destination, RetryBackoff, Router, response_deadline};
 use crate::auth::Identity;
 use crate::backup_messages::{self, PageQuery};
 use crate::convert;
 use crate::topology::Target;
-use crate::types::{ApiError, Call, ReadLevel};
+use crate::types::{ApiError, CallContext, ReadLevel};
 
 impl Router {
     /// Reads a page from this node's replica if it can, or else from another one.
     pub(crate) async fn read_page(
         &self,
-        call: &Call,
+        call: &CallContext,
         query: &PageQuery,
     ) -> Result<v1::BackupReadResponse, ApiError> {
         if let Some(node) = query.salvaged_from() {
@@ -53,7 +53,7 @@ impl Router {
     /// Reads a page from the replica on `node`, at whatever epoch that has reached.
     async fn salvage(
         &self,
-        call: &Call,
+        call: &CallContext,
         node: NodeId,
         query: &PageQuery,
     ) -> Result<v1::BackupReadResponse, ApiError> {
@@ -76,7 +76,7 @@ impl Router {
 
     async fn page_once(
         &self,
-        call: &Call,
+        call: &CallContext,
         query: &PageQuery,
         prefers_remote: bool,
     ) -> Result<v1::BackupReadResponse, ApiError> {
@@ -103,7 +103,7 @@ impl Router {
 
     async fn read_page_remotely(
         &self,
-        call: &Call,
+        call: &CallContext,
         range: RangeId,
         expected_epoch: RangeEpoch,
         node: NodeId,
@@ -140,7 +140,7 @@ impl Router {
         })?;
         let query = PageQuery::of(message)?;
         let time = Duration::from_millis(request.deadline_ms);
-        let deadline = answer_by(self.validator.limits.deadline(Some(time)));
+        let deadline = response_deadline(self.validator.limits.deadline(Some(time)));
         let who = Identity::of_peer(&request.user, request.token.as_deref());
         let page = self
             .read_page_locally(RangeId(request.range_id), expected_epoch, &who, &query, deadline)

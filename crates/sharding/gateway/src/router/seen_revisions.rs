@@ -22,7 +22,7 @@ use holdfast_runtime::Deadline;
 use super::Router;
 use crate::query::{Query, ReadResponse, ReadSpec};
 use crate::topology::Locator;
-use crate::types::{ApiError, Call, Header, Point, ReadLevel};
+use crate::types::{ApiError, CallContext, Header, HistoryPoint, ReadLevel};
 
 /// Time that a read waits for such a point, first at this node and then at the leader. If neither
 /// reaches it in time, the read returns what this node has.
@@ -31,15 +31,15 @@ const SEEN_WAIT: Duration = Duration::from_millis(100);
 /// The newest points that clients have seen, by range.
 #[derive(Debug, Default)]
 pub(super) struct SeenRevisions {
-    points: Mutex<BTreeMap<RangeId, Point>>,
+    points: Mutex<BTreeMap<RangeId, HistoryPoint>>,
 }
 
 /// The newest revisions that a gateway has passed on from other nodes. It does not keep the gateway
 /// alive.
 #[derive(Clone, Debug)]
-pub struct ShownRevisions(Arc<SeenRevisions>);
+pub struct SeenRevisionsView(Arc<SeenRevisions>);
 
-impl ShownRevisions {
+impl SeenRevisionsView {
     /// Returns the revision of each range, unless this node's replica is known to have reached it.
     pub fn all(&self) -> Vec<(RangeId, Revision)> {
         self.0.points.lock().iter().map(|(range, point)| (*range, point.revision)).collect()
@@ -48,7 +48,7 @@ impl ShownRevisions {
 
 impl SeenRevisions {
     /// Forgets a point that was reached or cannot be reached, unless a newer one has replaced it.
-    fn forget(&self, range: RangeId, point: Point) {
+    fn forget(&self, range: RangeId, point: HistoryPoint) {
         let mut points = self.points.lock();
         if points.get(&range) == Some(&point) {
             points.remove(&range);
@@ -59,9 +59,9 @@ impl SeenRevisions {
 /// Adds a point. If the table has outgrown the number of `ranges`, it first drops those for which
 /// `is_range` is false, because they no longer exist.
 fn add(
-    points: &mut BTreeMap<RangeId, Point>,
+    points: &mut BTreeMap<RangeId, HistoryPoint>,
     range: RangeId,
-    point: Point,
+    point: HistoryPoint,
     ranges: usize,
     is_range: impl Fn(RangeId) -> bool,
 ) {
@@ -76,24 +76,29 @@ fn add(
 }
 
 impl Router {
-    pub(crate) fn shown_revisions(&self) -> ShownRevisions {
-        ShownRevisions(self.seen.clone())
+    pub(crate) fn seen_revisions(&self) -> SeenRevisionsView {
+        SeenRevisionsView(self.seen.clone())
     }
 
     /// Records the point of another node's response.
     pub(super) fn record_seen_revision(&self, header: &Header) {
-        let point = Point { revision: header.revision, clock_ms: header.clock_ms };
+        let point = HistoryPoint { revision: header.revision, clock_ms: header.clock_ms };
         self.add_seen(&mut self.seen.points.lock(), header.range, point);
     }
 
-    fn add_seen(&self, points: &mut BTreeMap<RangeId, Point>, range: RangeId, point: Point) {
+    fn add_seen(
+        &self,
+        points: &mut BTreeMap<RangeId, HistoryPoint>,
+        range: RangeId,
+        point: HistoryPoint,
+    ) {
         let map = self.topology.routes();
         add(points, range, point, map.ranges.len(), |range| map.ranges.contains_key(&range));
     }
 
     /// The newest point of a range that clients have seen from other nodes, or from replicas that
     /// have left this one.
-    fn seen(&self, range: RangeId) -> Option<Point> {
+    fn seen(&self, range: RangeId) -> Option<HistoryPoint> {
         let mut points = self.seen.points.lock();
         // The node returns it only once. Under the lock, no other call can miss it meanwhile.
         if let Some(left) = self.topology.local.take_last_point(range) {
@@ -103,7 +108,7 @@ impl Router {
     }
 
     /// The newest point of a range that clients have seen and this node has not reached.
-    fn seen_ahead(&self, range: RangeId) -> Option<Point> {
+    fn seen_ahead(&self, range: RangeId) -> Option<HistoryPoint> {
         // The replica is looked up first: if it has left the node by then, `seen` includes its last
         // point.
         let replica = self.topology.local.replica(range);
@@ -113,7 +118,7 @@ impl Router {
             // The local replica no longer votes, but may have served reads until now. The replica
             // that serves the next read may lag behind it.
             let here = replica.reader().point();
-            let here = Point { revision: here.revision, clock_ms: here.clock_ms };
+            let here = HistoryPoint { revision: here.revision, clock_ms: here.clock_ms };
             return Some(here.later(seen.unwrap_or_default()));
         }
         let seen = seen?;
@@ -133,7 +138,7 @@ impl Router {
     /// Reads from any replica, but nothing older than what this node's clients have seen.
     pub(crate) async fn read_monotonic(
         &self,
-        call: &Call,
+        call: &CallContext,
         locator: Locator<'_>,
         spec: &ReadSpec,
         query: &Query,
@@ -152,7 +157,8 @@ impl Router {
         let at_leader = ReadSpec { level: ReadLevel::Lease, max_staleness: None, ..spec.clone() };
         for spec in [here, at_leader] {
             let deadline = call.deadline.min(Deadline::after(SEEN_WAIT));
-            let served = self.read(&Call { deadline, ..call.clone() }, locator, &spec, query).await;
+            let served =
+                self.read(&CallContext { deadline, ..call.clone() }, locator, &spec, query).await;
             match served {
                 Err(error) if is_replica_specific(&error) => {}
                 served => return served,
@@ -165,7 +171,7 @@ impl Router {
 
 /// Whether an error says nothing about the request, only about the replica and the moment.
 fn is_replica_specific(error: &ApiError) -> bool {
-    error.is_elsewhere()
+    error.may_retry_elsewhere()
         || matches!(
             error,
             ApiError::Behind { .. } | ApiError::Deadline(_) | ApiError::Overloaded { .. }
@@ -176,8 +182,8 @@ fn is_replica_specific(error: &ApiError) -> bool {
 mod tests {
     use super::*;
 
-    fn at(revision: u64, clock_ms: u64) -> Point {
-        Point { revision: Revision(revision), clock_ms }
+    fn at(revision: u64, clock_ms: u64) -> HistoryPoint {
+        HistoryPoint { revision: Revision(revision), clock_ms }
     }
 
     #[test]

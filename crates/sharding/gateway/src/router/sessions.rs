@@ -35,7 +35,7 @@ use holdfast_wire::v1::ErrorInfo;
 use super::Router;
 use crate::query::{CommandResult, ItemResult};
 use crate::topology::Locator;
-use crate::types::{ApiError, Call, Header};
+use crate::types::{ApiError, CallContext, Header};
 
 /// Longest time that a write waits to get its session from the ranges that its range was split
 /// from, which may have no leader.
@@ -49,7 +49,7 @@ impl Router {
     /// between two attempts.
     pub(crate) async fn open_session(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         range: RangeId,
         open: SessionOpen,
@@ -83,14 +83,14 @@ impl Router {
     /// to repeat the command.
     pub(crate) async fn provide_session(
         &self,
-        call: &Call,
+        call: &CallContext,
         range: RangeId,
         client: &Bytes,
     ) -> bool {
         let wait = INHERIT_WAIT_MAX.min(call.deadline.remaining().saturating_sub(RESPONSE_MARGIN));
         let recent = self.topology.map.routes.recent_parent(range).filter(|_| !wait.is_zero());
         let Some((keyspace, _)) = recent else { return false };
-        let soon = Call { deadline: Deadline::after(wait), ..call.clone() };
+        let soon = CallContext { deadline: Deadline::after(wait), ..call.clone() };
         self.inherit_session(&soon, &keyspace, range, client).await.is_ok()
     }
 
@@ -98,7 +98,7 @@ impl Router {
     /// open, unless `range` has it already.
     fn inherit_session<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         keyspace: &'a str,
         range: RangeId,
         client: &'a Bytes,

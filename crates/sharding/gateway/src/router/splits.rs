@@ -24,14 +24,14 @@ use holdfast_env::defect;
 use holdfast_kv as kv;
 use holdfast_model::limits::RANGES_PER_KEYSPACE_MAX;
 use holdfast_model::{RangeEpoch, RangeId, Span};
-use holdfast_runtime::few_at_once;
+use holdfast_runtime::join_limited;
 
 use super::{RetryBackoff, Router};
 use crate::auth::Identity;
 use crate::query::{CommandResult, Query, ReadResponse, ReadSpec};
 use crate::token::Token;
 use crate::topology::{Locator, RangeSpan, RequestedPositions, Target};
-use crate::types::{ApiError, Call, Header, SessionTag};
+use crate::types::{ApiError, CallContext, Header, SessionTag};
 
 /// Maximum number of ranges that one request contacts concurrently, as long as they respond.
 const RANGES_AT_ONCE: usize = RANGES_PER_KEYSPACE_MAX as usize;
@@ -45,7 +45,7 @@ pub(crate) async fn fan_out<F: Future>(requests: Vec<F>) -> Vec<F::Output> {
     let requests: Vec<_> = requests.into_iter().enumerate().map(numbered).collect();
     // Many ranges may have no leader, and the others must be reached in time.
     let more = |most: usize| most.saturating_mul(2);
-    let mut results = few_at_once(requests.into_iter(), RANGES_AT_ONCE, more).await;
+    let mut results = join_limited(requests.into_iter(), RANGES_AT_ONCE, more).await;
     results.sort_unstable_by_key(|(index, _)| *index);
     results.into_iter().map(|(_, result)| result).collect()
 }
@@ -79,7 +79,7 @@ impl Router {
     /// Returns the range of `locator`. Waits for a newer map if that range is known to have split.
     pub(crate) async fn current_range(
         &self,
-        call: &Call,
+        call: &CallContext,
         locator: Locator<'_>,
     ) -> Result<RangeId, ApiError> {
         let mut retries = RetryBackoff::new(call.deadline);
@@ -98,7 +98,7 @@ impl Router {
     /// * otherwise, the range that owns the key hash `position`, or all ranges if that is `None`.
     pub(crate) async fn plan_ranges(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         named: RangeId,
         position: Option<u64>,
@@ -136,11 +136,11 @@ impl Router {
     /// keyspace that has since been replaced by another of its name, as in a restore.
     async fn await_span_boundaries(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         spans: &[Span],
     ) -> Result<(), ApiError> {
-        let own = Call { identity: Identity::system(), ..call.clone() };
+        let own = CallContext { identity: Identity::system(), ..call.clone() };
         let (spec, query) = (ReadSpec::default(), Query::GetMany(Vec::new()));
         let mut retries = RetryBackoff::new(call.deadline);
         while let Some(range) = self.topology.range_across(keyspace, spans) {
@@ -163,7 +163,7 @@ impl Router {
     /// one result. Each division narrows a span, which bounds the number of attempts.
     pub(crate) async fn execute_in(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         range_span: RangeSpan,
         session: Option<SessionTag>,
@@ -186,7 +186,7 @@ impl Router {
     /// accepts, without executing it; `None` if it never ran.
     pub(crate) async fn stored_result(
         &self,
-        call: &Call,
+        call: &CallContext,
         locator: Locator<'_>,
         session: SessionTag,
         operation: kv::Operation,
@@ -215,7 +215,7 @@ impl Router {
     /// Reads linearizably from `range_span`, or from its halves in ring order if it has split.
     pub(crate) async fn read_in(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         range_span: RangeSpan,
         query: &Query,

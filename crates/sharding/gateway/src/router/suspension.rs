@@ -9,7 +9,7 @@ use std::time::Duration;
 use holdfast_env::lock::Mutex;
 use holdfast_runtime::Deadline;
 
-use crate::types::{Call, ClusterAdmin};
+use crate::types::{CallContext, ClusterAdmin};
 
 /// Longest time for which a request is repeated while its range is suspended. A replacement takes
 /// less, so that it only delays requests; a restore takes much longer than any client would wait.
@@ -30,7 +30,7 @@ impl MapRefresher {
     }
 
     /// Brings the map up to date, unless another request has just done so.
-    pub(super) async fn refresh(&self, call: &Call) {
+    pub(super) async fn refresh(&self, call: &CallContext) {
         let due = Deadline::after(REFRESH_EVERY);
         {
             let mut next = self.next.lock();
@@ -40,7 +40,7 @@ impl MapRefresher {
             *next = Some(due);
         }
         let deadline = due.min(Deadline::after(call.deadline.remaining() / 4));
-        let call = Call { deadline, ..call.clone() };
+        let call = CallContext { deadline, ..call.clone() };
         // If range 0, which stores the map, is unavailable, the request continues with the old map.
         let _ = self.cluster.catch_up(&call).await;
     }

@@ -20,7 +20,7 @@ use holdfast_runtime::sleep;
 use super::Router;
 use crate::query::{Query, ReadResponse, ReadSpec};
 use crate::topology::Locator;
-use crate::types::{ApiError, Call, ReadLevel};
+use crate::types::{ApiError, CallContext, ReadLevel};
 
 /// Interval at which a waiting read checks whether it can still succeed.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -62,7 +62,7 @@ impl Router {
     /// deadline before they ask another node.
     pub(crate) async fn read_for_scan(
         &self,
-        call: &Call,
+        call: &CallContext,
         locator: Locator<'_>,
         spec: &ReadSpec,
         query: &Query,

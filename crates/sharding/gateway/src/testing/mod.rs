@@ -21,7 +21,7 @@ use holdfast_wire::system::v1::{AuthRecord, AuthUser};
 use holdfast_wire::v1::{self, Permission, Role};
 
 use crate::api::{
-    ApiError, Call, Change, ChangeResponse, ClusterAdmin, Items, NoopObserver, Reply,
+    ApiError, ApiFuture, ApiStream, CallContext, Change, ChangeResponse, ClusterAdmin, NoopObserver,
 };
 use crate::auth::Identity;
 use crate::forward::{ForwardError, ForwardSender};
@@ -49,7 +49,7 @@ impl LocalNode for Alone {
         None
     }
 
-    fn admit(&self) -> Result<(), ApiError> {
+    fn check_serving(&self) -> Result<(), ApiError> {
         Ok(())
     }
 }
@@ -67,7 +67,7 @@ impl LocalNode for Upgraded {
         None
     }
 
-    fn admit(&self) -> Result<(), ApiError> {
+    fn check_serving(&self) -> Result<(), ApiError> {
         Ok(())
     }
 
@@ -102,7 +102,7 @@ impl ForwardSender for Alone {
 
 macro_rules! not_asked {
     ($($name:ident: $asked:ident -> $answer:ident),*) => {
-        $(fn $name<'a>(&'a self, _: &'a Call, _: v1::$asked) -> Reply<'a, v1::$answer> {
+        $(fn $name<'a>(&'a self, _: &'a CallContext, _: v1::$asked) -> ApiFuture<'a, v1::$answer> {
             Box::pin(async { Err(ApiError::Internal("not part of this test".into())) })
         })*
     };
@@ -116,7 +116,7 @@ pub(crate) struct SystemRange {
 }
 
 impl ClusterAdmin for SystemRange {
-    fn change<'a>(&'a self, _: &'a Call, _: Change) -> Reply<'a, ChangeResponse> {
+    fn change<'a>(&'a self, _: &'a CallContext, _: Change) -> ApiFuture<'a, ChangeResponse> {
         Box::pin(async { Err(ApiError::Internal("not part of this test".into())) })
     }
 
@@ -124,7 +124,11 @@ impl ClusterAdmin for SystemRange {
         v1::StatusResponse::default()
     }
 
-    fn peer_status<'a>(&'a self, _: &'a Call, node: NodeId) -> Reply<'a, v1::StatusResponse> {
+    fn peer_status<'a>(
+        &'a self,
+        _: &'a CallContext,
+        node: NodeId,
+    ) -> ApiFuture<'a, v1::StatusResponse> {
         Box::pin(async move { Ok(v1::StatusResponse { node_id: node.0, ..<_>::default() }) })
     }
 
@@ -132,34 +136,39 @@ impl ClusterAdmin for SystemRange {
         v1::MovesResponse::default()
     }
 
-    fn check(&self, _: RangeId) -> Items<v1::CheckResponse> {
+    fn check(&self, _: RangeId) -> ApiStream<v1::CheckResponse> {
         futures_util::stream::empty().boxed()
     }
 
-    fn look_for_keyspace<'a>(&'a self, _: &'a Call, _: &'a str) -> Reply<'a, ()> {
+    fn look_for_keyspace<'a>(&'a self, _: &'a CallContext, _: &'a str) -> ApiFuture<'a, ()> {
         Box::pin(async { Ok(()) })
     }
 
-    fn look_for_range<'a>(&'a self, _: &'a Call, _: RangeId) -> Reply<'a, ()> {
+    fn look_for_range<'a>(&'a self, _: &'a CallContext, _: RangeId) -> ApiFuture<'a, ()> {
         if let Some((copy, newer)) = &self.newer {
             copy.publish(newer.clone());
         }
         Box::pin(async { Ok(()) })
     }
 
-    fn shared_cut<'a>(&'a self, _: &'a Call, _: &'a str) -> Reply<'a, v1::CutResponse> {
+    fn shared_cut<'a>(&'a self, _: &'a CallContext, _: &'a str) -> ApiFuture<'a, v1::CutResponse> {
         Box::pin(async { Err(ApiError::Internal("not part of this test".into())) })
     }
 
-    fn catch_up<'a>(&'a self, _: &'a Call) -> Reply<'a, ()> {
+    fn catch_up<'a>(&'a self, _: &'a CallContext) -> ApiFuture<'a, ()> {
         Box::pin(async { Ok(()) })
     }
 
-    fn mark_suspended<'a>(&'a self, _: &'a Call, _: KeyspaceId, _: bool) -> Reply<'a, ()> {
+    fn mark_suspended<'a>(
+        &'a self,
+        _: &'a CallContext,
+        _: KeyspaceId,
+        _: bool,
+    ) -> ApiFuture<'a, ()> {
         Box::pin(async { Ok(()) })
     }
 
-    fn users<'a>(&'a self, _: &'a Call) -> Reply<'a, AuthRecord> {
+    fn users<'a>(&'a self, _: &'a CallContext) -> ApiFuture<'a, AuthRecord> {
         Box::pin(async { Ok(users()) })
     }
 
@@ -167,11 +176,15 @@ impl ClusterAdmin for SystemRange {
         Some(users())
     }
 
-    fn import_users<'a>(&'a self, call: &'a Call, change: UserChange<'a>) -> Reply<'a, ()> {
+    fn import_users<'a>(
+        &'a self,
+        call: &'a CallContext,
+        change: UserChange<'a>,
+    ) -> ApiFuture<'a, ()> {
         self.change_users(call, change)
     }
 
-    fn change_users<'a>(&'a self, _: &'a Call, change: UserChange<'a>) -> Reply<'a, ()> {
+    fn change_users<'a>(&'a self, _: &'a CallContext, change: UserChange<'a>) -> ApiFuture<'a, ()> {
         Box::pin(async move { change(&mut users()) })
     }
 
@@ -293,7 +306,7 @@ pub(crate) fn gateway_beside_etcd(name: &str, other: Arc<dyn ForwardSender>) -> 
 }
 
 /// A permitted call that may take a second.
-pub(crate) fn call() -> Call {
+pub(crate) fn call() -> CallContext {
     let deadline = Deadline::after(Duration::from_secs(1));
-    Call { identity: Identity::named("anna"), deadline, direct: false }
+    CallContext { identity: Identity::named("anna"), deadline, direct: false }
 }

@@ -23,9 +23,9 @@ use prost::Message;
 
 use super::{Forwarded, call, gateway_beside};
 use crate::api::{
-    ApiError, BatchGet, BatchWrite, BatchWriteItem, Call, DeletePrefix, Gateway, Header,
-    LeaseGrant, Point, ReadLevel, ReadOptions, Scan, Session, SessionOf, SessionTag, Watch,
-    WatchItem, Write,
+    ApiError, BatchGet, BatchWrite, BatchWriteItem, CallContext, DeletePrefix, Gateway, Header,
+    HistoryPoint, LeaseGrant, ReadLevel, ReadOptions, Scan, Session, SessionInRange, SessionTag,
+    Watch, WatchItem, Write,
 };
 use crate::convert;
 use crate::forward::ForwardSender;
@@ -393,7 +393,7 @@ async fn equal_watches_each_deliver_each_event_once_across_a_split() {
 #[tokio::test(start_paused = true)]
 async fn follower_read_with_a_point_of_an_unknown_range_is_linearizable() {
     let gateway = beside(&split_node(), SplitStage::Planned);
-    let point = Point { revision: Revision(70), clock_ms: 0 };
+    let point = HistoryPoint { revision: Revision(70), clock_ms: 0 };
     let spec = |ranges: &[RangeId]| {
         let min_points = ranges.iter().map(|range| (*range, point)).collect();
         let read = ReadOptions { level: ReadLevel::Follower, min_points, ..<_>::default() };
@@ -433,7 +433,7 @@ async fn recent_child_inherits_a_session_but_waits_only_briefly_for_its_parent()
     node.0.lock().parent_refusal = Some(ApiError::NotHere("no leader".into()));
     let gateway = beside(&node, SplitStage::Published);
     sleep(Duration::from_secs(10)).await;
-    let call = Call { deadline: Deadline::after(Duration::from_secs(30)), ..call() };
+    let call = CallContext { deadline: Deadline::after(Duration::from_secs(30)), ..call() };
     assert_eq!(gateway.write(&call, upper_put()).await.unwrap_err(), ApiError::SessionExpired);
     assert!(call.deadline.remaining() >= Duration::from_secs(29));
     node.0.lock().parent_refusal = None;
@@ -448,7 +448,7 @@ async fn parent_without_a_leader_delays_neither_a_hurried_nor_an_overtaken_write
     node.0.lock().parent_refusal = Some(ApiError::NotHere("no leader".into()));
     let gateway = beside(&node, SplitStage::Published);
     sleep(Duration::from_secs(10)).await;
-    let hurried = Call { deadline: Deadline::after(Duration::from_millis(50)), ..call() };
+    let hurried = CallContext { deadline: Deadline::after(Duration::from_millis(50)), ..call() };
     assert_eq!(gateway.write(&hurried, upper_put()).await.unwrap_err(), ApiError::SessionExpired);
     node.0.lock().is_overtaken = true;
     assert_eq!(gateway.write(&call(), upper_put()).await.unwrap_err(), ApiError::SessionExpired);
@@ -461,9 +461,9 @@ async fn session_is_taken_over_only_after_the_child_has_served_for_a_moment() {
     node.0.lock().lacks_sessions = true;
     let gateway = beside(&node, SplitStage::Published);
     let open = async |ms| {
-        let call = Call { deadline: Deadline::after(Duration::from_millis(ms)), ..call() };
+        let call = CallContext { deadline: Deadline::after(Duration::from_millis(ms)), ..call() };
         let (keyspace, client) = (String::new(), SESSION.client);
-        let session = SessionOf { keyspace, range: CHILD, client, watermark: 0 };
+        let session = SessionInRange { keyspace, range: CHILD, client, watermark: 0 };
         Session::open(&gateway, &call, session).await.map(|_| call.deadline.remaining().as_millis())
     };
     assert_eq!(open(100).await, Err(ApiError::SessionExpired), "there is no time to wait");

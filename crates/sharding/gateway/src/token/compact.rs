@@ -20,7 +20,7 @@ use holdfast_model::{Revision, Span};
 use prost::encoding::{decode_varint, encode_varint};
 
 use super::SpanPosition;
-use crate::types::Point;
+use crate::types::HistoryPoint;
 
 const DEPTH_MASK: u8 = 0x3f;
 const AFTER_GAP: u8 = 0x40;
@@ -63,7 +63,7 @@ pub(super) fn put(
 /// Decodes exactly `count` spans.
 pub(super) fn decode(mut bytes: &[u8], count: usize) -> Option<Vec<SpanPosition>> {
     let mut seen = Vec::with_capacity(count);
-    let (mut end, mut point) = (0, Point::default());
+    let (mut end, mut point) = (0, HistoryPoint::default());
     for _ in 0..count {
         let head = *bytes.split_off_first()?;
         let depth = head & DEPTH_MASK;
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     fn at(span: Span, revision: u64, clock_ms: u64) -> SpanPosition {
-        SpanPosition { span, point: Point { revision: Revision(revision), clock_ms } }
+        SpanPosition { span, point: HistoryPoint { revision: Revision(revision), clock_ms } }
     }
 
     #[test]

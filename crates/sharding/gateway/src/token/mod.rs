@@ -45,7 +45,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
 use crate::errors::ApiError;
 use crate::limits::at_most;
-use crate::types::Point;
+use crate::types::HistoryPoint;
 
 pub(crate) use running::RunningToken;
 
@@ -73,7 +73,7 @@ pub(crate) enum Kind {
 pub(crate) struct SpanPosition {
     pub span: Span,
     /// Scan: the pinned read point. Watch: everything up to it has been delivered.
-    pub point: Point,
+    pub point: HistoryPoint,
 }
 
 /// The position of a watch, as its resume token states it.
@@ -113,7 +113,7 @@ impl WatchPosition {
         at_most("number of spans in the resume token", SPANS_MAX, self.reached.len())?;
         let seen = |(span, revision): &(Span, Revision)| SpanPosition {
             span: *span,
-            point: Point { revision: *revision, clock_ms: 0 },
+            point: HistoryPoint { revision: *revision, clock_ms: 0 },
         };
         let seen = self.reached.iter().map(seen).collect();
         let fingerprint = self.fingerprint;
@@ -152,7 +152,7 @@ pub(crate) fn bound_to(cluster: ClusterId, request: u64) -> u64 {
 
 impl Token {
     /// Returns the point of the span that contains `position`, in a decoded token.
-    pub fn point_at(&self, position: u64) -> Option<Point> {
+    pub fn point_at(&self, position: u64) -> Option<HistoryPoint> {
         let after = self.seen.partition_point(|seen| seen.span.start <= position);
         let seen = self.seen.get(after.checked_sub(1)?)?;
         seen.span.contains(position).then_some(seen.point)
@@ -283,7 +283,7 @@ fn read_seen(bytes: &Bytes, at: usize) -> Option<SpanPosition> {
     let revision = word(bytes, at + 16).filter(|revision| *revision < u64::MAX)?;
     Some(SpanPosition {
         span: Span::new(word(bytes, at)?, word(bytes, at + 8)?)?,
-        point: Point { revision: Revision(revision), clock_ms: word(bytes, at + 24)? },
+        point: HistoryPoint { revision: Revision(revision), clock_ms: word(bytes, at + 24)? },
     })
 }
 
@@ -310,7 +310,7 @@ mod tests {
     fn token() -> Token {
         let seen = |span, revision, clock_ms| SpanPosition {
             span,
-            point: Point { revision: Revision(revision), clock_ms },
+            point: HistoryPoint { revision: Revision(revision), clock_ms },
         };
         let spans = Span::split_ring(2);
         Token {

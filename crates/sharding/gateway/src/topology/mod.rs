@@ -33,7 +33,7 @@ use crate::map::MapCache;
 use crate::memory::ResponseBudget;
 use crate::parts::LocalNode;
 use crate::query::ReadSpec;
-use crate::types::{ApiError, Header, Point, ReadLevel, ReadOptions};
+use crate::types::{ApiError, Header, HistoryPoint, ReadLevel, ReadOptions};
 
 pub(crate) use intervals::{position_of_prefix, ranges_in};
 pub(crate) use range_spans::{RangeSpan, RequestedPositions};
@@ -158,7 +158,7 @@ impl Topology {
         &self,
         locator: Locator<'_>,
         read: &ReadOptions,
-        at: Option<Point>,
+        at: Option<HistoryPoint>,
     ) -> ReadSpec {
         self.read_spec_at_level(locator, read, self.level_of(locator, read), at)
     }
@@ -185,7 +185,7 @@ impl Topology {
         locator: Locator<'_>,
         read: &ReadOptions,
         level: ReadLevel,
-        at: Option<Point>,
+        at: Option<HistoryPoint>,
     ) -> ReadSpec {
         let (mut min, mut routed_to) = (None, None);
         if !read.min_points.is_empty() {
@@ -193,8 +193,8 @@ impl Topology {
             min = routed_to.and_then(|range| read.min_point(range));
         }
         let max_staleness = read.max_staleness.filter(|_| level == ReadLevel::Follower);
-        let (size_budget, is_admitted, epoch) =
-            (ResponseBudget::default(), read.is_admitted, RangeEpoch(0));
+        let (size_budget, passed_rate_limit, epoch) =
+            (ResponseBudget::default(), read.passed_rate_limit, RangeEpoch(0));
         ReadSpec {
             level,
             max_staleness,
@@ -203,7 +203,7 @@ impl Topology {
             at,
             epoch,
             size_budget,
-            is_admitted,
+            passed_rate_limit,
             is_multi_range: false,
         }
     }
@@ -226,7 +226,7 @@ impl Topology {
             ReplicationState::CutOff => !self.was_removed(range, replica),
             // Seeded bug, enabled only by tests: a replica that was removed from its range still
             // serves.
-            ReplicationState::Outside => defect!(REMOVED_REPLICA_READ),
+            ReplicationState::Ineligible => defect!(REMOVED_REPLICA_READ),
         }
     }
 

@@ -235,7 +235,8 @@ impl TxnService {
     /// error for a command that was sent to it. A range that is only slow to sync or to apply still
     /// has a leader.
     async fn wait_for_outage(&self, locator: Locator<'_>, probe_wait: Duration) -> ApiError {
-        let spec = ReadSpec { level: ReadLevel::Lease, is_admitted: true, ..ReadSpec::default() };
+        let spec =
+            ReadSpec { level: ReadLevel::Lease, passed_rate_limit: true, ..ReadSpec::default() };
         let query = Query::GetMany(Vec::new());
         loop {
             sleep(PROBE_PAUSE).await;
@@ -258,7 +259,7 @@ impl TxnService {
         sometimes!(TXN_VOTED);
         stall_point("coordinator has all votes").await;
         if defect!(REFUSAL_NOT_DECIDED)
-            && let Some(refusal) = votes.iter().find_map(|vote| vote.trial(vote.holds).refusal())
+            && let Some(refusal) = votes.iter().find_map(|vote| vote.dry_run(vote.holds).refusal())
         {
             return Err(crate::query::refused(&refusal).into());
         }

@@ -32,9 +32,9 @@ use super::attempt::{AttemptPlan, Decided, Failure};
 use super::shares::{RangeShare, divide};
 use super::{RingExtent, TRANSACTIONS_VERSION, TxnService, check_flat, not_committed, sessions};
 use crate::local::compare_epochs;
-use crate::router::{CoordinatorResult, RetryBackoff, answer_by};
+use crate::router::{CoordinatorResult, RetryBackoff, response_deadline};
 use crate::topology::{Locator, epoch_of, not_hosted};
-use crate::types::{ApiError, Call, SessionTag};
+use crate::types::{ApiError, CallContext, SessionTag};
 
 /// Time in which a part that has not voted yet must show that it has a leader with a quorum. It
 /// doubles with each attempt that fails for that reason.
@@ -48,7 +48,7 @@ const CONFLICT_PAUSE_MAX: Duration = Duration::from_millis(250);
 /// A transaction at its coordinator.
 pub(super) struct TxnRequest {
     /// The caller. Its deadline leaves time to report that an attempt has changed nothing.
-    pub call: Call,
+    pub call: CallContext,
     pub session: Option<SessionTag>,
     pub txn: Txn,
     /// The hash by which the client's session recognizes a retry of the transaction.
@@ -81,7 +81,7 @@ impl TxnService {
     pub(super) async fn coordinate(
         self: &Arc<Self>,
         replica: Replica,
-        call: Call,
+        call: CallContext,
         txn: Txn,
         session: Option<SessionTag>,
     ) -> CoordinatorResult {
@@ -97,7 +97,7 @@ impl TxnService {
             // two-phase commit, in the one range that has all its keys.
             if self.uses_single_range_path(&keyspace.name, &txn) {
                 // `direct: true` forbids forwarding to other nodes.
-                let call = Call { direct: true, ..call };
+                let call = CallContext { direct: true, ..call };
                 return Box::pin(self.run_in_single_range(&call, &keyspace.name, &txn, session))
                     .await;
             }
@@ -116,7 +116,11 @@ impl TxnService {
         let due = call.deadline;
         let request = Arc::new(TxnRequest {
             // `direct: false` allows forwarding to other nodes.
-            call: Call { deadline: answer_by(due.remaining()), direct: false, ..call },
+            call: CallContext {
+                deadline: response_deadline(due.remaining()),
+                direct: false,
+                ..call
+            },
             session,
             payload: kv::Operation::Txn(txn.clone()).payload_hash(),
             txn,
@@ -213,7 +217,7 @@ impl TxnService {
     /// Plans the next attempt, if this replica can still decide it.
     fn plan(&self, request: &TxnRequest, probe_wait: Duration) -> Result<AttemptPlan, ApiError> {
         let replica = &request.replica;
-        self.topology.local.admit()?;
+        self.topology.local.check_serving()?;
         let term = self.term_of(replica)?.0;
         if replica.reader().is_suspended() {
             return Err(ApiError::Suspended);

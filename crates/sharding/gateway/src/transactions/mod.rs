@@ -63,11 +63,11 @@ use crate::auth::Identity;
 use crate::query::{Query, ReadResponse, ReadSpec};
 use crate::router::{CoordinatorResult, Router};
 use crate::topology::{Locator, Topology};
-use crate::types::{ApiError, Call, Header, Observer, SessionTag};
+use crate::types::{ApiError, CallContext, Header, Observer, SessionTag};
 use crate::validation::Validator;
 
 pub(crate) use queue::ConflictQueue;
-pub use resolver::{BlockedPart, BlockedParts};
+pub use resolver::{BlockedTransaction, BlockedTransactions};
 pub(crate) use running::RunningAttempts;
 pub(crate) use shares::{RingExtent, check_flat};
 
@@ -82,7 +82,7 @@ pub(crate) struct TxnService {
     pub running: Arc<RunningAttempts>,
     pub queue: Arc<ConflictQueue>,
     /// The parts whose decision this node's leaders cannot learn.
-    pub blocked: BlockedParts,
+    pub blocked: BlockedTransactions,
     pub tasks: Tasks,
     pub observer: Arc<dyn Observer>,
     pub clock: Arc<dyn Clock>,
@@ -93,7 +93,7 @@ impl TxnService {
     /// Runs `txn` at the leader of the home, whose first key is at the ring position `home`.
     pub(crate) async fn submit(
         self: &Arc<Self>,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         txn: &Txn,
         home: u64,
@@ -134,7 +134,7 @@ impl TxnService {
 
     async fn send_to_coordinator(
         self: &Arc<Self>,
-        call: &Call,
+        call: &CallContext,
         locator: Locator<'_>,
         command: &kv::Command,
     ) -> CoordinatorResult {
@@ -145,7 +145,7 @@ impl TxnService {
     fn serve(
         self: Arc<Self>,
         home: Replica,
-        call: Call,
+        call: CallContext,
         mut command: kv::Command,
     ) -> BoxFuture<'static, CoordinatorResult> {
         Box::pin(async move {
@@ -167,7 +167,7 @@ impl TxnService {
     /// Executes an operation outside of any session. It is boxed to keep its callers small.
     fn execute<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         locator: Locator<'a>,
         operation: kv::Operation,
     ) -> BoxFuture<'a, Result<(Header, kv::Outcome), ApiError>> {
@@ -181,7 +181,7 @@ impl TxnService {
         deadline: Deadline,
     ) -> Result<ReadResponse, ApiError> {
         // `direct: false` allows forwarding to other nodes.
-        let call = Call { identity: Identity::system(), deadline, direct: false };
+        let call = CallContext { identity: Identity::system(), deadline, direct: false };
         let (spec, query) = (ReadSpec::default(), Query::GetMany(Vec::new()));
         Box::pin(self.router.read(&call, locator, &spec, &query)).await
     }
@@ -189,8 +189,8 @@ impl TxnService {
 
 /// Returns a `CallContext` with the cluster's own identity, which no change of permissions can
 /// stop.
-fn system_call(time: Duration) -> Call {
-    Call { identity: Identity::system(), deadline: Deadline::after(time), direct: false }
+fn system_call(time: Duration) -> CallContext {
+    CallContext { identity: Identity::system(), deadline: Deadline::after(time), direct: false }
 }
 
 /// Converts an error that a range other than the home returned before the decision. A client would
@@ -208,5 +208,6 @@ fn not_committed(error: ApiError) -> ApiError {
 
 /// Whether a range has failed to serve a request in time, as opposed to rejecting it.
 fn is_unavailable(error: &ApiError) -> bool {
-    *error != ApiError::Suspended && (error.is_elsewhere() || error.is_late() || error.is_unknown())
+    *error != ApiError::Suspended
+        && (error.may_retry_elsewhere() || error.is_late() || error.is_unknown())
 }

@@ -26,7 +26,7 @@ use holdfast_runtime::{stall_point, timeout};
 use super::{TxnService, system_call};
 use crate::router::CoordinatorResult;
 use crate::topology::Locator;
-use crate::types::{ApiResponse, Call};
+use crate::types::{ApiResponse, CallContext};
 
 /// Interval between the rounds of a resolver. Finished decisions are batched for this long.
 const ROUND: Duration = Duration::from_millis(100);
@@ -41,7 +41,7 @@ const FORGOTTEN_MAX: usize = 16_384;
 
 /// A part of a transaction that the leader of its range has failed to resolve.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BlockedPart {
+pub struct BlockedTransaction {
     /// The range that decides the transaction; `None` if this node's map lacks it.
     pub home: Option<RangeId>,
     /// The time for which this leader has known the part.
@@ -53,11 +53,11 @@ pub struct BlockedPart {
 /// The blocked parts of the ranges that a node leads. Clones share their state.
 // It has an entry for each running resolver, and a lock because any thread may ask for the status.
 #[derive(Clone, Debug, Default)]
-pub struct BlockedParts(Arc<Mutex<BTreeMap<RangeId, Option<BlockedPart>>>>);
+pub struct BlockedTransactions(Arc<Mutex<BTreeMap<RangeId, Option<BlockedTransaction>>>>);
 
-impl BlockedParts {
+impl BlockedTransactions {
     /// Returns the oldest blocked part of `range`.
-    pub fn of(&self, range: RangeId) -> Option<BlockedPart> {
+    pub fn of(&self, range: RangeId) -> Option<BlockedTransaction> {
         self.0.lock().get(&range)?.clone()
     }
 }
@@ -75,7 +75,7 @@ enum Job {
 #[derive(Default)]
 struct Progress {
     age: Duration,
-    failure: Option<BlockedPart>,
+    failure: Option<BlockedTransaction>,
 }
 
 impl TxnService {
@@ -92,7 +92,7 @@ impl TxnService {
     pub(super) async fn serve_resolve(
         &self,
         home: &Replica,
-        call: &Call,
+        call: &CallContext,
         resolve: Resolve,
     ) -> CoordinatorResult {
         // `defect!` is true only if a test enables the seeded bug of that name. This one aborts an
@@ -118,7 +118,7 @@ impl TxnService {
                 if is_due && started.insert(job) {
                     running.push(self.run_job(&replica, job, age));
                 }
-                let failure = failure.map(|failure| BlockedPart { age, ..failure });
+                let failure = failure.map(|failure| BlockedTransaction { age, ..failure });
                 needed.insert(job, Progress { age: age + ROUND, failure });
             }
             let failures = needed.values().filter_map(|progress| progress.failure.as_ref());
@@ -159,7 +159,7 @@ impl TxnService {
         replica: &Replica,
         job: Job,
         age: Duration,
-    ) -> (Job, Option<BlockedPart>) {
+    ) -> (Job, Option<BlockedTransaction>) {
         let Some(config) = replica.reader().range_config() else { return (job, None) };
         match job {
             Job::Resolve { attempt, home } => {
@@ -171,7 +171,7 @@ impl TxnService {
                     self.resolve(replica, locator, Resolve { attempt, home }, finish, wait);
                 if let Err(cause) = resolving.await {
                     let home = self.topology.resolve(locator).ok().map(|target| target.range);
-                    return (job, Some(BlockedPart { home, age, cause }));
+                    return (job, Some(BlockedTransaction { home, age, cause }));
                 }
             }
             Job::Finish { attempt } => {

@@ -16,7 +16,7 @@
 
 use holdfast_env::{defect, sometimes};
 use holdfast_kv as kv;
-use holdfast_kv::command::{Replay, Share, SpanPoint, TxnOperation};
+use holdfast_kv::command::{RangeReadPoint, Replay, TxnOperation, TxnShare};
 use holdfast_runtime::stall_point;
 
 use super::TxnService;
@@ -35,7 +35,7 @@ struct ShareOutcome {
 }
 
 impl ShareOutcome {
-    fn new(share: &Share, outcome: kv::TxnOutcome) -> Self {
+    fn new(share: &TxnShare, outcome: kv::TxnOutcome) -> Self {
         let steps = if outcome.succeeded { &share.success_steps } else { &share.failure_steps };
         Self { steps: steps.clone(), outcome }
     }
@@ -107,7 +107,7 @@ impl TxnService {
         request: &TxnRequest,
         placed: &RangeShare,
         succeeded: bool,
-        bases: &[SpanPoint],
+        bases: &[RangeReadPoint],
     ) -> Result<Vec<ShareOutcome>, ApiError> {
         let Some(base) = bases.iter().find(|base| base.span().covers(placed.range_span.span))
         else {
@@ -148,7 +148,8 @@ impl TxnService {
 /// conditional write to another range, that write can only fail. A higher revision could match a
 /// later write of another client by accident.
 fn merge(whole: &mut kv::TxnOutcome, steps: usize, shares: Vec<ShareOutcome>) {
-    let mut across = kv::Across { revisions: vec![0; steps], ..kv::Across::default() };
+    let mut across =
+        kv::CrossRangeDetails { revisions: vec![0; steps], ..kv::CrossRangeDetails::default() };
     whole.results = vec![kv::TxnResult::Put { previous: None }; steps];
     for ShareOutcome { steps, outcome } in shares {
         whole.results_lost |= outcome.results_lost;

@@ -17,7 +17,7 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_kv::command::{Share, Txn, TxnOperation, tag_position};
+use holdfast_kv::command::{Txn, TxnOperation, TxnShare, tag_position};
 use holdfast_model::{ClusterMap, KeyspaceId, position};
 
 use crate::auth::{Keys, Verb};
@@ -40,7 +40,7 @@ pub(crate) struct RingExtent {
 #[derive(Clone, Debug)]
 pub(super) struct RangeShare {
     pub range_span: RangeSpan,
-    pub share: Share,
+    pub share: TxnShare,
 }
 
 impl RingExtent {
@@ -101,11 +101,11 @@ pub(super) fn divide(
 ) -> Result<Vec<RangeShare>, ApiError> {
     let name = &map.keyspace_with_id(keyspace).ok_or_else(|| no_keyspace(keyspace))?.name;
     let mut shares = BTreeMap::new();
-    let mut add = |at: Option<u64>, change: &dyn Fn(&mut Share)| {
+    let mut add = |at: Option<u64>, change: &dyn Fn(&mut TxnShare)| {
         for range_span in ranges_in(map, name, at)? {
             // With `defers_wide_reads`, a range only locks the intervals that can span several
             // ranges, and the coordinator reads their entries later.
-            let share = Share { defers_wide_reads: reads_all_ranges, ..Share::default() };
+            let share = TxnShare { defers_wide_reads: reads_all_ranges, ..TxnShare::default() };
             change(
                 &mut shares
                     .entry(range_span.span.start)

@@ -24,7 +24,7 @@ use super::{TRANSACTIONS_VERSION, TxnService};
 use crate::auth::{Keys, Verb};
 use crate::permissions::{access_of, keys};
 use crate::topology::Locator;
-use crate::types::{ApiError, ApiResponse, Call, SessionTag};
+use crate::types::{ApiError, ApiResponse, CallContext, SessionTag};
 
 /// Longest part of a key that an error message shows.
 const QUOTED_BYTES_MAX: usize = 64;
@@ -52,7 +52,7 @@ impl TxnService {
     /// Runs an authorized transaction in the one range that holds all its keys.
     pub(crate) async fn run_in_single_range(
         &self,
-        call: &Call,
+        call: &CallContext,
         keyspace: &str,
         txn: &Txn,
         session: Option<SessionTag>,

@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use holdfast_kv as kv;
-use holdfast_kv::command::{RangeRead, SpanPoint, TxnOperation, TxnStep, tag_position};
+use holdfast_kv::command::{RangeRead, RangeReadPoint, TxnOperation, TxnStep, tag_position};
 use holdfast_model::limits::{REQUEST_BYTES_MAX, SCAN_PAGE_KEYS_MAX};
 use holdfast_model::{Revision, Span, position};
 
@@ -29,7 +29,7 @@ use crate::merge::read_interval;
 use crate::permissions::access_of;
 use crate::query::{Query, QueryResult, ReadSpec};
 use crate::router::fan_out;
-use crate::types::{ApiError, Point};
+use crate::types::{ApiError, HistoryPoint};
 
 /// The writes that precede a read.
 #[derive(Default)]
@@ -47,11 +47,13 @@ impl TxnService {
     pub(super) async fn read_wide(
         &self,
         request: &TxnRequest,
-        bases: &[SpanPoint],
+        bases: &[RangeReadPoint],
         outcome: &mut kv::TxnOutcome,
     ) -> Result<(), ApiError> {
-        let point =
-            |of: &SpanPoint| Point { revision: Revision(of.revision), clock_ms: of.clock_ms };
+        let point = |of: &RangeReadPoint| HistoryPoint {
+            revision: Revision(of.revision),
+            clock_ms: of.clock_ms,
+        };
         let points: Vec<_> = bases.iter().map(|base| (base.span(), point(base))).collect();
         let steps = request.txn.branch(outcome.succeeded);
         let mut bytes_left = REQUEST_BYTES_MAX;
@@ -78,7 +80,7 @@ impl TxnService {
             entries.truncate(limit_of(read));
             outcome.results[index] = kv::TxnResult::Range { entries, more };
             // Truncates the results to the size limit of a response.
-            kv::fit_wide_reads(steps, &mut outcome.results);
+            kv::truncate_wide_reads(steps, &mut outcome.results);
             if let kv::TxnResult::Range { entries, .. } = &outcome.results[index] {
                 bytes_left = bytes_left.saturating_sub(weight(entries));
             }
@@ -91,7 +93,7 @@ impl TxnService {
     async fn read_unwritten(
         &self,
         request: &TxnRequest,
-        points: &[(Span, Point)],
+        points: &[(Span, HistoryPoint)],
         read: &RangeRead,
         overlay: &Overlay<'_>,
         bytes_max: usize,
@@ -128,9 +130,9 @@ impl TxnService {
         key: &Bytes,
         revision: Revision,
     ) -> Result<kv::Entry, ApiError> {
-        let at = Some(Point { revision, clock_ms: 0 });
+        let at = Some(HistoryPoint { revision, clock_ms: 0 });
         // `passed_rate_limit`: the keyspace's rate limit counts this read, but does not reject it.
-        let spec = ReadSpec { at, is_admitted: true, ..ReadSpec::default() };
+        let spec = ReadSpec { at, passed_rate_limit: true, ..ReadSpec::default() };
         let (locator, query) = (request.at(position(key)), Query::Get(key.clone()));
         match self.router.read(&request.call, locator, &spec, &query).await?.reply {
             QueryResult::Get(Some(entry)) => Ok(entry),

@@ -14,7 +14,7 @@ use crate::auth::Identity;
 
 /// The context of a request: its caller, its deadline, and whether only this node may serve it.
 #[derive(Clone, Debug)]
-pub struct Call {
+pub struct CallContext {
     pub identity: Identity,
     /// The time at which the response is due. Only an authorization error, which is delayed on
     /// purpose, may come later.
@@ -119,30 +119,30 @@ pub struct ReadOptions {
     pub max_staleness: Option<Duration>,
     /// The revision and time that a replica must have reached to respond, for each listed range.
     /// The ID 0 stands for any range.
-    pub min_points: Vec<(RangeId, Point)>,
+    pub min_points: Vec<(RangeId, HistoryPoint)>,
     /// Whether the read continues one that has passed the keyspace's rate limit. It counts towards
     /// that limit, but is not refused. Never set for a read that a client requests.
-    pub is_admitted: bool,
+    pub passed_rate_limit: bool,
 }
 
 impl ReadOptions {
     /// The point that a replica of `range` must have reached.
-    pub fn min_point(&self, range: RangeId) -> Option<Point> {
-        let of_range = |(id, _): &&(RangeId, Point)| *id == range || id.0 == 0;
-        self.min_points.iter().filter(of_range).map(|(_, point)| *point).reduce(Point::later)
+    pub fn min_point(&self, range: RangeId) -> Option<HistoryPoint> {
+        let of_range = |(id, _): &&(RangeId, HistoryPoint)| *id == range || id.0 == 0;
+        self.min_points.iter().filter(of_range).map(|(_, point)| *point).reduce(HistoryPoint::later)
     }
 }
 
 /// A point in the history of a range: everything up to a revision, as of a time on the range clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Point {
+pub struct HistoryPoint {
     /// Revision; 0 = none.
     pub revision: Revision,
     /// Range clock, milliseconds; 0 = none.
     pub clock_ms: u64,
 }
 
-impl Point {
+impl HistoryPoint {
     /// Returns the earliest point that is not before either of the two.
     #[must_use]
     pub fn later(self, other: Self) -> Self {

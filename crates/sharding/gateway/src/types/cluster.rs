@@ -16,7 +16,7 @@ use holdfast_model::{KeyspaceId, NodeId, RangeId};
 use holdfast_wire::system::v1::AuthRecord;
 use holdfast_wire::v1;
 
-use super::{Call, Items, Reply};
+use super::{ApiFuture, ApiStream, CallContext};
 use crate::roles::UserChange;
 
 /// Defines [`Change`] and [`ChangeResponse`]. A row has the variant, its request and response
@@ -113,94 +113,115 @@ pub trait ChangeRequest {
 /// the request's deadline.
 pub trait ClusterAdmin: Send + Sync + 'static {
     /// Executes a change, and returns the response of the same name.
-    fn change<'a>(&'a self, call: &'a Call, change: Change) -> Reply<'a, ChangeResponse>;
+    fn change<'a>(&'a self, call: &'a CallContext, change: Change)
+    -> ApiFuture<'a, ChangeResponse>;
 
     /// Returns the state of this node, its replicas and the peers it reaches. Works in every state.
     fn status(&self) -> v1::StatusResponse;
 
     /// Asks another node for its status.
-    fn peer_status<'a>(&'a self, call: &'a Call, node: NodeId) -> Reply<'a, v1::StatusResponse>;
+    fn peer_status<'a>(
+        &'a self,
+        call: &'a CallContext,
+        node: NodeId,
+    ) -> ApiFuture<'a, v1::StatusResponse>;
 
     /// Looks up in range 0 a keyspace that this node's copy of the map does not contain. If the
     /// keyspace exists, the copy contains it afterwards.
-    fn look_for_keyspace<'a>(&'a self, call: &'a Call, name: &'a str) -> Reply<'a, ()>;
+    fn look_for_keyspace<'a>(&'a self, call: &'a CallContext, name: &'a str) -> ApiFuture<'a, ()>;
 
     /// Does the same for a range.
-    fn look_for_range<'a>(&'a self, call: &'a Call, range: RangeId) -> Reply<'a, ()>;
+    fn look_for_range<'a>(&'a self, call: &'a CallContext, range: RangeId) -> ApiFuture<'a, ()>;
 
     /// Brings this node's copy of the map up to date with range 0.
-    fn catch_up<'a>(&'a self, call: &'a Call) -> Reply<'a, ()>;
+    fn catch_up<'a>(&'a self, call: &'a CallContext) -> ApiFuture<'a, ()>;
 
     /// Takes a consistent cut, and tries again until the deadline while attempts fail.
-    fn cut<'a>(&'a self, call: &'a Call, request: v1::CutRequest) -> Reply<'a, v1::CutResponse>;
+    fn cut<'a>(
+        &'a self,
+        call: &'a CallContext,
+        request: v1::CutRequest,
+    ) -> ApiFuture<'a, v1::CutResponse>;
 
     /// Returns a cut of one keyspace that began after this request and keeps no marks. Concurrent
     /// requests share it, and at most one such cut begins per second.
-    fn shared_cut<'a>(&'a self, call: &'a Call, keyspace: &'a str) -> Reply<'a, v1::CutResponse>;
+    fn shared_cut<'a>(
+        &'a self,
+        call: &'a CallContext,
+        keyspace: &'a str,
+    ) -> ApiFuture<'a, v1::CutResponse>;
 
     /// Releases the marks of a holder, whose name must not be empty.
     fn release_marks<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: v1::ReleaseMarksRequest,
-    ) -> Reply<'a, v1::ReleaseMarksResponse>;
+    ) -> ApiFuture<'a, v1::ReleaseMarksResponse>;
 
     /// Acquires, renews or releases the right to run a backup schedule, and records a success. Only
     /// the cluster's internal identity, which no client can have, may claim a schedule that another
     /// user has created.
     fn claim_schedule<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: v1::ClaimScheduleRequest,
-    ) -> Reply<'a, v1::ClaimScheduleResponse>;
+    ) -> ApiFuture<'a, v1::ClaimScheduleResponse>;
 
     /// Records the status of a backup schedule, or a request to the process that runs it.
     fn update_schedule<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: v1::UpdateScheduleRequest,
-    ) -> Reply<'a, v1::UpdateScheduleResponse>;
+    ) -> ApiFuture<'a, v1::UpdateScheduleResponse>;
 
     /// Lists the backup schedules, linearizably.
     fn list_schedules<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: v1::ListSchedulesRequest,
-    ) -> Reply<'a, v1::ListSchedulesResponse>;
+    ) -> ApiFuture<'a, v1::ListSchedulesResponse>;
 
     /// Deletes a backup schedule that has no runner, and releases its marks.
     fn forget_schedule<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: v1::ForgetScheduleRequest,
-    ) -> Reply<'a, v1::ForgetScheduleResponse>;
+    ) -> ApiFuture<'a, v1::ForgetScheduleResponse>;
 
     /// Sets whether the map shows a keyspace as suspended. It does not affect its ranges, and
     /// leaves a keyspace alone that takes part in a replacement.
     fn mark_suspended<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         keyspace: KeyspaceId,
         is_suspended: bool,
-    ) -> Reply<'a, ()>;
+    ) -> ApiFuture<'a, ()>;
 
     /// Returns the planned moves and the state of all nodes, as known to this node.
     fn moves(&self) -> v1::MovesResponse;
 
     /// Compares the replicas of a range that this node leads: first the progress, last the result.
-    fn check(&self, range: RangeId) -> Items<v1::CheckResponse>;
+    fn check(&self, range: RangeId) -> ApiStream<v1::CheckResponse>;
 
     /// Returns the users of the cluster, with their secrets.
-    fn users<'a>(&'a self, call: &'a Call) -> Reply<'a, AuthRecord>;
+    fn users<'a>(&'a self, call: &'a CallContext) -> ApiFuture<'a, AuthRecord>;
 
     /// Returns the users in this node's copy of range 0, which may lag; `None` if it has no copy.
     fn known_users(&self) -> Option<AuthRecord>;
 
     /// As [`ClusterAdmin::change_users`], for a `change` that adds any number of users to a cluster
     /// that has none, or changes nothing.
-    fn import_users<'a>(&'a self, call: &'a Call, change: UserChange<'a>) -> Reply<'a, ()>;
+    fn import_users<'a>(
+        &'a self,
+        call: &'a CallContext,
+        change: UserChange<'a>,
+    ) -> ApiFuture<'a, ()>;
 
     /// Changes the users of the cluster. Calls `change` again if they were changed meanwhile.
     /// Returns once all reachable nodes enforce the change, or after some seconds.
-    fn change_users<'a>(&'a self, call: &'a Call, change: UserChange<'a>) -> Reply<'a, ()>;
+    fn change_users<'a>(
+        &'a self,
+        call: &'a CallContext,
+        change: UserChange<'a>,
+    ) -> ApiFuture<'a, ()>;
 }

@@ -10,11 +10,11 @@ use bytes::Bytes;
 use holdfast_kv as kv;
 use holdfast_model::{ClientId, LeaseId, RangeId, position};
 
-use super::{ApiResponse, Call, HeldReservation, ReadOptions, Reply, SessionTag};
+use super::{ApiFuture, ApiResponse, CallContext, HeldReservation, ReadOptions, SessionTag};
 
 /// A session of one range.
 #[derive(Clone, Debug)]
-pub struct SessionOf {
+pub struct SessionInRange {
     /// Keyspace; empty = `default`.
     pub keyspace: String,
     pub range: RangeId,
@@ -25,7 +25,7 @@ pub struct SessionOf {
 
 /// A session in the range of a key or lease, for clients that do not know the ranges.
 #[derive(Clone, Debug)]
-pub struct SessionFor {
+pub struct SessionByKey {
     /// Keyspace; empty = `default`.
     pub keyspace: String,
     /// The key or lease that selects the range.
@@ -55,16 +55,32 @@ impl SessionSubject {
 /// Exactly-once sessions of a range.
 pub trait Session: Send + Sync + 'static {
     /// Opens a session; returns how long it may stay idle, milliseconds of range time. Idempotent.
-    fn open<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, ApiResponse<u64>>;
+    fn open<'a>(
+        &'a self,
+        call: &'a CallContext,
+        session: SessionInRange,
+    ) -> ApiFuture<'a, ApiResponse<u64>>;
 
     /// Like [`Session::open`]; the header of the response has the range.
-    fn open_for<'a>(&'a self, call: &'a Call, session: SessionFor) -> Reply<'a, ApiResponse<u64>>;
+    fn open_for<'a>(
+        &'a self,
+        call: &'a CallContext,
+        session: SessionByKey,
+    ) -> ApiFuture<'a, ApiResponse<u64>>;
 
     /// Keeps an idle session from ending.
-    fn keep_alive<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, ApiResponse<u64>>;
+    fn keep_alive<'a>(
+        &'a self,
+        call: &'a CallContext,
+        session: SessionInRange,
+    ) -> ApiFuture<'a, ApiResponse<u64>>;
 
     /// Ends a session; its id is never opened again in that range.
-    fn close<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, ApiResponse<u64>>;
+    fn close<'a>(
+        &'a self,
+        call: &'a CallContext,
+        session: SessionInRange,
+    ) -> ApiFuture<'a, ApiResponse<u64>>;
 }
 
 /// Grants a lease.
@@ -123,54 +139,54 @@ pub trait Lease: Send + Sync + 'static {
     /// Grants a lease.
     fn grant<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: LeaseGrant,
-    ) -> Reply<'a, ApiResponse<kv::LeaseOutcome>>;
+    ) -> ApiFuture<'a, ApiResponse<kv::LeaseOutcome>>;
 
     /// Renews a lease for its full time to live. Renewals of many leases share a log entry.
     fn renew<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         keyspace: &'a str,
         id: LeaseId,
-    ) -> Reply<'a, ApiResponse<LeaseRemaining>>;
+    ) -> ApiFuture<'a, ApiResponse<LeaseRemaining>>;
 
     /// Revokes a lease and deletes its keys in one revision.
     fn revoke<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         keyspace: &'a str,
         id: LeaseId,
         session: Option<SessionTag>,
-    ) -> Reply<'a, ApiResponse<kv::LeaseOutcome>>;
+    ) -> ApiFuture<'a, ApiResponse<kv::LeaseOutcome>>;
 
     /// Returns the state of a lease; `None` if it does not exist.
-    fn look<'a>(
+    fn get_lease<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         keyspace: &'a str,
         id: LeaseId,
         keys: bool,
-    ) -> Reply<'a, ApiResponse<Option<LeaseState>>>;
+    ) -> ApiFuture<'a, ApiResponse<Option<LeaseState>>>;
 
     /// Lists at most `limit` leases with ids above `after`, by id, in a keyspace of one range.
     fn leases<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         keyspace: &'a str,
         after: LeaseId,
         limit: usize,
-    ) -> Reply<'a, ApiResponse<Vec<ListedLease>>>;
+    ) -> ApiFuture<'a, ApiResponse<Vec<ListedLease>>>;
 
     /// Lists at most `limit` leases of any keyspace with ids above `after`, by id, with their
     /// remaining time; also returns whether there may be more.
     fn remaining<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         keyspace: &'a str,
         after: LeaseId,
         limit: usize,
-    ) -> Reply<'a, ApiResponse<(Vec<LeaseRemaining>, bool)>>;
+    ) -> ApiFuture<'a, ApiResponse<(Vec<LeaseRemaining>, bool)>>;
 }
 
 /// A lock and the owner that a request acts for.
@@ -261,30 +277,37 @@ pub trait Lock: Send + Sync + 'static {
     /// Takes a lock.
     fn acquire<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: LockAcquire,
-    ) -> Reply<'a, ApiResponse<LockAcquired>>;
+    ) -> ApiFuture<'a, ApiResponse<LockAcquired>>;
 
     /// Renews a held lock for its full time to live; returns the remaining time, milliseconds.
     fn keep_alive<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: LockKeepAlive,
-    ) -> Reply<'a, ApiResponse<u64>>;
+    ) -> ApiFuture<'a, ApiResponse<u64>>;
 
     /// Releases a lock; returns whether the owner held it or waited for it.
-    fn release<'a>(&'a self, call: &'a Call, request: LockRelease) -> Reply<'a, ApiResponse<bool>>;
+    fn release<'a>(
+        &'a self,
+        call: &'a CallContext,
+        request: LockRelease,
+    ) -> ApiFuture<'a, ApiResponse<bool>>;
 
     /// Returns the state of a lock.
     fn inspect<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         keyspace: &'a str,
         name: Bytes,
         read: ReadOptions,
-    ) -> Reply<'a, ApiResponse<kv::LockState>>;
+    ) -> ApiFuture<'a, ApiResponse<kv::LockState>>;
 
     /// Lists held locks. All nodes that may serve the request must support it.
-    fn list<'a>(&'a self, call: &'a Call, request: LockList)
-    -> Reply<'a, ApiResponse<ListedLocks>>;
+    fn list<'a>(
+        &'a self,
+        call: &'a CallContext,
+        request: LockList,
+    ) -> ApiFuture<'a, ApiResponse<ListedLocks>>;
 }

@@ -11,8 +11,8 @@ use holdfast_kv as kv;
 use holdfast_model::{ClientId, KeyspaceKind, RangeId, Revision};
 
 use super::{
-    ApiError, ApiResponse, Call, Header, HeldReservation, Items, Point, RangeRequest, ReadOptions,
-    Reply, Staleness,
+    ApiError, ApiFuture, ApiResponse, ApiStream, CallContext, Header, HeldReservation,
+    HistoryPoint, RangeRequest, ReadOptions, Staleness,
 };
 
 /// The operation number and session of a mutation that happens exactly once.
@@ -102,7 +102,7 @@ pub struct Deleted {
     /// Whether a range had more keys than one request may delete. If so, repeat the request.
     pub more: bool,
     /// The point of the deletion in each range that lost keys.
-    pub points: Vec<(RangeId, Point)>,
+    pub points: Vec<(RangeId, HistoryPoint)>,
 }
 
 /// Reads keys of any ranges.
@@ -191,7 +191,7 @@ pub struct ScanPage {
     /// Continues after the last entry; empty on the last page.
     pub resume_token: Bytes,
     /// The read point of every range of the scan; first page only.
-    pub points: Vec<(RangeId, Point)>,
+    pub points: Vec<(RangeId, HistoryPoint)>,
     /// The current time of every range in `points`, milliseconds; 0 if it is not known.
     pub now_ms: Vec<u64>,
     /// Follower reads only: the largest bound of all ranges.
@@ -281,56 +281,64 @@ pub enum WatchItem {
 /// Keys and values, routed to the ranges that hold them.
 pub trait Kv: Send + Sync + 'static {
     /// Reads one key.
-    fn get<'a>(&'a self, call: &'a Call, request: Get) -> Reply<'a, ApiResponse<GetResult>>;
+    fn get<'a>(
+        &'a self,
+        call: &'a CallContext,
+        request: Get,
+    ) -> ApiFuture<'a, ApiResponse<GetResult>>;
 
     /// Returns the versions of one key; the clock in the header is the present one. All nodes that
     /// may serve the request must support it.
     fn history<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: History,
-    ) -> Reply<'a, ApiResponse<kv::Versions>>;
+    ) -> ApiFuture<'a, ApiResponse<kv::Versions>>;
 
     /// Executes one mutation or transaction. A condition that does not hold is not an error.
-    fn write<'a>(&'a self, call: &'a Call, request: Write) -> Reply<'a, ApiResponse<kv::Outcome>>;
+    fn write<'a>(
+        &'a self,
+        call: &'a CallContext,
+        request: Write,
+    ) -> ApiFuture<'a, ApiResponse<kv::Outcome>>;
 
     /// Reads with etcd's semantics. The whole response is from one revision, that of the header.
     fn etcd_read<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: EtcdRead,
-    ) -> Reply<'a, ApiResponse<kv::EtcdOutcome>>;
+    ) -> ApiFuture<'a, ApiResponse<kv::EtcdOutcome>>;
 
     /// Deletes by prefix.
     fn delete_prefix<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: DeletePrefix,
-    ) -> Reply<'a, ApiResponse<Deleted>>;
+    ) -> ApiFuture<'a, ApiResponse<Deleted>>;
 
     /// Reads many keys; one result each, in their order.
     fn batch_get<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: BatchGet,
-    ) -> Reply<'a, ApiResponse<Vec<ItemFound>>>;
+    ) -> ApiFuture<'a, ApiResponse<Vec<ItemFound>>>;
 
     /// Executes many writes, and returns their results in order. A slow range delays the response
     /// until the deadline at most.
     fn batch_write<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: BatchWrite,
-    ) -> Reply<'a, ApiResponse<Vec<ItemWritten>>>;
+    ) -> ApiFuture<'a, ApiResponse<Vec<ItemWritten>>>;
 
     /// Executes an operation of the cluster itself on a range, at its leader. Only
     /// [`Identity::system`](crate::auth::Identity::system) may call it, and must have checked the
     /// cluster version. It is not retried after an unknown outcome.
     fn command_range<'a>(
         &'a self,
-        call: &'a Call,
+        call: &'a CallContext,
         request: RangeRequest,
-    ) -> Reply<'a, ApiResponse<kv::Outcome>>;
+    ) -> ApiFuture<'a, ApiResponse<kv::Outcome>>;
 
     /// Returns the [floor](holdfast_model::revision_floor) for an `Advance` at this time.
     ///
@@ -340,8 +348,8 @@ pub trait Kv: Send + Sync + 'static {
     fn floor(&self, kind: KeyspaceKind, above: u64) -> Result<u64, ApiError>;
 
     /// Reads keys in order. The request's timeout applies to each page; the stream has no deadline.
-    fn scan(&self, call: &Call, request: Scan) -> Items<ScanPage>;
+    fn scan(&self, call: &CallContext, request: Scan) -> ApiStream<ScanPage>;
 
     /// Follows changes, until the stream is dropped.
-    fn watch(&self, call: &Call, request: Watch) -> Items<WatchItem>;
+    fn watch(&self, call: &CallContext, request: Watch) -> ApiStream<WatchItem>;
 }

@@ -26,13 +26,14 @@ mod observe;
 
 pub use backup::{BackupPage, Fill, RangeRequest};
 pub use call::{
-    ApiResponse, Call, Header, KeyspaceStatus, Point, ReadOptions, RequiredRole, Staleness, Usage,
+    ApiResponse, CallContext, Header, HistoryPoint, KeyspaceStatus, ReadOptions, RequiredRole,
+    Staleness, Usage,
 };
 pub use cluster::{Change, ChangeRequest, ChangeResponse, ClusterAdmin};
 pub use coordination::{
     Lease, LeaseGrant, LeaseRemaining, LeaseState, ListedLease, ListedLock, ListedLocks, Lock,
-    LockAcquire, LockAcquired, LockKeepAlive, LockList, LockName, LockRelease, Session, SessionFor,
-    SessionOf, SessionSubject,
+    LockAcquire, LockAcquired, LockKeepAlive, LockList, LockName, LockRelease, Session,
+    SessionByKey, SessionInRange, SessionSubject,
 };
 pub use holdfast_replica::ReadLevel;
 pub use kv::{
@@ -43,9 +44,9 @@ pub use observe::{NoopObserver, Observer, Operation, TxnEvent, level_name};
 
 pub use crate::errors::{ApiError, LeaderHint};
 pub use crate::memory::{HeldReservation, PoolExhausted, ResponseReservation};
-pub use crate::users::{Password, note_open_password};
+pub use crate::users::{Password, warn_of_plaintext_password};
 
 /// The boxed future of a request.
-pub type Reply<'a, T> = futures_util::future::BoxFuture<'a, Result<T, ApiError>>;
+pub type ApiFuture<'a, T> = futures_util::future::BoxFuture<'a, Result<T, ApiError>>;
 /// The boxed stream of a request.
-pub type Items<T> = futures_util::stream::BoxStream<'static, Result<T, ApiError>>;
+pub type ApiStream<T> = futures_util::stream::BoxStream<'static, Result<T, ApiError>>;

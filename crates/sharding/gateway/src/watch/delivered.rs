@@ -10,7 +10,7 @@ use holdfast_model::{RangeId, Revision, Span};
 
 use crate::token::{RunningToken, SpanPosition};
 use crate::topology::RangeSpan;
-use crate::types::Point;
+use crate::types::HistoryPoint;
 
 /// The ranges of a watch, and its resume token.
 pub(super) struct DeliveredRevisions {
@@ -33,8 +33,10 @@ impl DeliveredRevisions {
         reached.sort_unstable_by_key(|(_, span, _)| span.start);
         let mut ranges: Vec<_> = reached.iter().map(|(range, ..)| *range).zip(0..).collect();
         ranges.sort_unstable();
-        let seen =
-            |(_, span, revision)| SpanPosition { span, point: Point { revision, clock_ms: 0 } };
+        let seen = |(_, span, revision)| SpanPosition {
+            span,
+            point: HistoryPoint { revision, clock_ms: 0 },
+        };
         let seen = reached.into_iter().map(seen).collect();
         let token = RunningToken::new(fingerprint.unwrap_or_default(), seen, is_compact);
         Self { fingerprint, ranges, token }

@@ -30,7 +30,7 @@ use super::range_watcher::{Filter, LocalSource, RangeItem, WATCHER_BYTES};
 use crate::auth::Identity;
 use crate::convert;
 use crate::topology::{Target, not_hosted};
-use crate::types::{ApiError, Call, Header};
+use crate::types::{ApiError, CallContext, Header};
 use crate::watch_budget::WatchCharge;
 
 /// Interval at which the serving node reports the progress of a range without events.
@@ -69,7 +69,7 @@ pub(super) enum Backlog {
 /// Opens a watch at `node`. Its events begin after the revision of the returned header.
 pub(super) async fn open(
     service: &WatchService,
-    call: &Call,
+    call: &CallContext,
     node: NodeId,
     target: &Target,
     from: Option<Revision>,
@@ -167,7 +167,7 @@ pub(crate) fn serve_forwarded(
     let range = RangeId(request.range_id);
     let is_resumed = request.from_revision != 0;
     let roles = service.authorizer.roles.clone();
-    let opened = service.topology.local.admit().and_then(|()| {
+    let opened = service.topology.local.check_serving().and_then(|()| {
         let key_bytes = request.start.len() + request.end.len();
         let charge = service.budget.charge(WATCHER_BYTES + STREAM_BYTES + key_bytes)?;
         let replica = service.topology.local_voter(range).ok_or_else(|| not_hosted(range))?;

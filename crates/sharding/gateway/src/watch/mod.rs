@@ -55,7 +55,7 @@ use crate::permissions::Authorizer;
 use crate::router::{Router, fan_out};
 use crate::token::{Kind, Token, fingerprint};
 use crate::topology::{RangeSpan, Topology, position_of_prefix};
-use crate::types::{ApiError, Call, Header, Items, Watch, WatchItem};
+use crate::types::{ApiError, ApiStream, CallContext, Header, Watch, WatchItem};
 use crate::validation::Validator;
 use crate::watch_budget::WatchBudget;
 use delivered::DeliveredRevisions;
@@ -89,7 +89,11 @@ pub(crate) struct WatchService {
 
 impl WatchService {
     /// Opens a watch for a client, and returns its items. Serves [`crate::api::Gateway::watch`].
-    pub(crate) fn follow(self: &Arc<Self>, call: &Call, request: Watch) -> Items<WatchItem> {
+    pub(crate) fn follow(
+        self: &Arc<Self>,
+        call: &CallContext,
+        request: Watch,
+    ) -> ApiStream<WatchItem> {
         // In a box, so that its memory is freed once the watch is open.
         let opening = Box::pin(open(self.clone(), call.clone(), request));
         let items =
@@ -122,9 +126,9 @@ struct OpenedSources {
 
 async fn open(
     service: Arc<WatchService>,
-    call: Call,
+    call: CallContext,
     request: Watch,
-) -> Result<Items<WatchItem>, ApiError> {
+) -> Result<ApiStream<WatchItem>, ApiError> {
     service.admission.check_access(&call, &request.keyspace).await?;
     if request.range.0 != 0 {
         let (keyspace, range) = (&request.keyspace, request.range);
@@ -134,8 +138,9 @@ async fn open(
     let Interval { start, end } = &checked.filter.interval;
     // `slot` counts toward the keyspace's limit on watches, and `charge` toward the memory budget.
     // `registration` tracks whether another watch of the same keys is open.
-    let admit = || service.budget.acquire_slot(&service.topology.map.peek(), &request.keyspace);
-    let slot = (!call.identity.is_system()).then(admit).transpose()?;
+    let check_serving =
+        || service.budget.acquire_slot(&service.topology.map.peek(), &request.keyspace);
+    let slot = (!call.identity.is_system()).then(check_serving).transpose()?;
     let charge = service.budget.charge(WATCH_BYTES + 2 * (start.len() + end.len()))?;
     let registration = shared::WatchRegistration::new(&service.sharing, checked.fingerprint);
     let fingerprint = (!request.no_tokens).then_some(checked.fingerprint);
@@ -146,7 +151,7 @@ async fn open(
         // A watch that is rejected for load or permissions was never created, so it is not
         // canceled.
         Err(error @ ApiError::Overloaded { .. }) => return Err(error),
-        Err(error) if error.is_about_caller() => return Err(error),
+        Err(error) if error.is_auth_failure() => return Err(error),
         Err(error) => return Ok(canceled_at_start(header, error, &request)),
     };
     if let [(_, only)] = started.as_slice() {
@@ -174,7 +179,7 @@ async fn open(
 /// Opens the sources of a watch. They are shared if an equal watch is open and sharing is allowed.
 async fn open_sources(
     service: &Arc<WatchService>,
-    call: &Call,
+    call: &CallContext,
     request: &Watch,
     checked: CheckedWatch,
     has_equal: bool,
@@ -199,7 +204,7 @@ async fn open_sources(
 /// Opens a watch that has its own sources.
 async fn open_unshared(
     service: &Arc<WatchService>,
-    call: &Call,
+    call: &CallContext,
     request: &Watch,
     CheckedWatch { starts, filter, .. }: CheckedWatch,
 ) -> Result<OpenedSources, ApiError> {
@@ -214,7 +219,7 @@ async fn open_unshared(
 /// Opens the watchers of a watch. A range that turns out to have split is replaced by its halves.
 async fn open_watchers(
     service: &Arc<WatchService>,
-    call: &Call,
+    call: &CallContext,
     keyspace: &Arc<str>,
     mut starts: Vec<RangeStart>,
     filter: &Filter,
@@ -256,7 +261,7 @@ async fn open_watchers(
 
 /// Returns the stream of a valid watch that cannot start. The watch is created and then canceled,
 /// so that the client sees the same items as after a later failure.
-fn canceled_at_start(header: Header, error: ApiError, request: &Watch) -> Items<WatchItem> {
+fn canceled_at_start(header: Header, error: ApiError, request: &Watch) -> ApiStream<WatchItem> {
     let resume_token = request.resume_token.clone();
     let created = WatchItem::Created { header, resume_token: resume_token.clone() };
     stream::iter([created, WatchItem::Canceled { error, resume_token }]).map(Ok).boxed()
@@ -265,7 +270,7 @@ fn canceled_at_start(header: Header, error: ApiError, request: &Watch) -> Items<
 /// Validates and authorizes `request`, and lists the ranges that can hold its keys.
 async fn check_request(
     service: &WatchService,
-    call: &Call,
+    call: &CallContext,
     request: &Watch,
 ) -> Result<CheckedWatch, ApiError> {
     let limits = &service.validator.limits;
@@ -457,7 +462,7 @@ mod tests {
     use holdfast_wire::peer::v1 as peer;
 
     use super::*;
-    use crate::api::Point;
+    use crate::api::HistoryPoint;
     use crate::convert;
     use crate::forward::ForwardError;
     use crate::gateway::Gateway;
@@ -596,7 +601,7 @@ mod tests {
         let Some(Ok(WatchItem::Canceled { error, .. })) = items.next().await else {
             panic!("the watch continues")
         };
-        assert!(error.is_about_caller(), "{error}");
+        assert!(error.is_auth_failure(), "{error}");
     }
 
     /// Another node, which has applied no more than 10 revisions.
@@ -638,12 +643,12 @@ mod tests {
             None
         }
 
-        fn take_last_point(&self, _: RangeId) -> Option<Point> {
+        fn take_last_point(&self, _: RangeId) -> Option<HistoryPoint> {
             let is_told = self.0.swap(true, Ordering::Relaxed);
-            (!is_told).then_some(Point { revision: Revision(20), clock_ms: 0 })
+            (!is_told).then_some(HistoryPoint { revision: Revision(20), clock_ms: 0 })
         }
 
-        fn admit(&self) -> Result<(), ApiError> {
+        fn check_serving(&self) -> Result<(), ApiError> {
             Ok(())
         }
     }
@@ -726,7 +731,7 @@ mod tests {
     }
 
     fn token(revision: u64) -> Token {
-        let point = Point { revision: Revision(revision), clock_ms: 0 };
+        let point = HistoryPoint { revision: Revision(revision), clock_ms: 0 };
         let seen = Span::split_ring(2).into_iter().map(|span| SpanPosition { span, point });
         Token { kind: Kind::Watch, fingerprint: 1, last_key: None, seen: seen.collect() }
     }

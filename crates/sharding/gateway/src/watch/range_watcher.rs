@@ -35,7 +35,7 @@ use crate::local::{Leadership, compare_epochs, leader_lost};
 use crate::permissions::AllowedBy;
 use crate::router::RetryBackoff;
 use crate::topology::{Locator, RangeSpan, Target, not_hosted};
-use crate::types::{ApiError, Call, Header};
+use crate::types::{ApiError, CallContext, Header};
 use crate::watch_budget::WatchCharge;
 
 /// Time limit for reopening a broken source. After that, its range is reported as leaderless, and
@@ -131,7 +131,7 @@ pub(super) enum Source {
 /// One range of a watch.
 pub(super) struct RangeWatcher {
     service: Arc<WatchService>,
-    call: Call,
+    call: CallContext,
     keyspace: Arc<str>,
     /// The range and its span, in the keyspace that had that name when the watch began.
     range_span: RangeSpan,
@@ -161,7 +161,7 @@ impl RangeWatcher {
     /// Opens the watch of `range_span`, at a replica of this node or through another node.
     pub async fn open(
         service: &Arc<WatchService>,
-        call: &Call,
+        call: &CallContext,
         keyspace: &Arc<str>,
         range_span: RangeSpan,
         from: Option<Revision>,
@@ -197,7 +197,7 @@ impl RangeWatcher {
     /// read.
     pub fn unopened(
         service: &Arc<WatchService>,
-        call: &Call,
+        call: &CallContext,
         keyspace: &Arc<str>,
         range_span: RangeSpan,
         next: Revision,
@@ -352,7 +352,7 @@ impl RangeWatcher {
                         return RangeItem::Leaderless { range, error };
                     }
                 }
-                Err(error) if error.is_elsewhere() && !self.call.direct => {
+                Err(error) if error.may_retry_elsewhere() && !self.call.direct => {
                     let error = self.service.router.learn_from_error(range, error);
                     // Broken sources have their own pause, and a split needs none.
                     let is_open = matches!(self.source, Source::Local(_) | Source::Remote(_));
@@ -383,7 +383,8 @@ impl RangeWatcher {
             ApiError::Suspended => RangeItem::Failed(error),
             // A node that is stopping opens no source any more. Another host may have the memory.
             error
-                if (error.is_elsewhere() || matches!(error, ApiError::Overloaded { .. }))
+                if (error.may_retry_elsewhere()
+                    || matches!(error, ApiError::Overloaded { .. }))
                     && self.is_serving() =>
             {
                 self.source = Source::Broken;
@@ -414,7 +415,7 @@ impl RangeWatcher {
             return None;
         }
         let permitted = authorize_watch(&self.service, &self.call, &self.keyspace, &self.filter);
-        permitted.err().filter(ApiError::is_about_caller)
+        permitted.err().filter(ApiError::is_auth_failure)
     }
 
     fn continue_with(&mut self, source: Source) {
@@ -454,7 +455,7 @@ impl RangeWatcher {
     async fn switch_to_remote(&mut self) -> Result<(), ApiError> {
         let target = self.target()?;
         let node = self.service.router.any_host(&target)?;
-        let call = Call { deadline: Deadline::after(REMOTE_OPEN_MAX), ..self.call.clone() };
+        let call = CallContext { deadline: Deadline::after(REMOTE_OPEN_MAX), ..self.call.clone() };
         let (service, from) = (&self.service, Some(self.next));
         let (remote, _) =
             forwarded::open(service, &call, node, &target, from, &self.filter).await?;
@@ -472,7 +473,7 @@ impl RangeWatcher {
     /// Switches back to the local replica if it is a current voter and the disk is responding.
     /// Checked before each item, so a quiet watch moves only after its next progress report.
     fn return_to_local(&mut self) {
-        if !self.is_remote() || self.service.topology.local.is_disk_silent() {
+        if !self.is_remote() || self.service.topology.local.is_disk_stalled() {
             return;
         }
         let local = self.service.topology.local_voter(self.range_span.range);
@@ -519,7 +520,7 @@ impl RangeWatcher {
     }
 
     fn is_serving(&self) -> bool {
-        self.service.topology.local.admit().is_ok()
+        self.service.topology.local.check_serving().is_ok()
     }
 
     async fn reopen(&mut self) -> Result<(), ApiError> {
@@ -545,7 +546,7 @@ impl RangeWatcher {
 /// Authorizes a watch by the cluster's access rules alone, ignoring the keyspace's own users.
 pub(super) fn authorize_watch(
     service: &WatchService,
-    call: &Call,
+    call: &CallContext,
     keyspace: &str,
     filter: &Filter,
 ) -> Result<(), ApiError> {
@@ -564,7 +565,7 @@ pub(super) fn is_stalled(replica: &Replica) -> bool {
 /// [`ApiError::Split`] at once if the routes have the halves of `range_span`.
 async fn open_source(
     service: &WatchService,
-    call: &Call,
+    call: &CallContext,
     keyspace: &str,
     range_span: RangeSpan,
     from: Option<Revision>,
@@ -590,7 +591,7 @@ async fn open_source(
 
 async fn open_once(
     service: &WatchService,
-    call: &Call,
+    call: &CallContext,
     keyspace: &str,
     range_span: RangeSpan,
     from: Option<Revision>,
@@ -612,7 +613,7 @@ async fn open_once(
     // The newest revision of a stalled replica may be far behind that of the others.
     if let (None, Some(node), true) = (from, host, voter.as_ref().is_some_and(is_stalled)) {
         let deadline = call.deadline.min(Deadline::after(REMOTE_OPEN_MAX));
-        let call = Call { deadline, ..call.clone() };
+        let call = CallContext { deadline, ..call.clone() };
         if let Ok(opened) = open_remote(service, &call, node, target, from, filter).await {
             return Ok(opened);
         }
@@ -621,7 +622,7 @@ async fn open_once(
         Some(replica) => {
             match open_local(service, call, replica, target.expected_epoch, from, filter) {
                 // It may not know the range's configuration yet, for example, while others do.
-                Err(error) if error.is_elsewhere() && !error.is_split() => error,
+                Err(error) if error.may_retry_elsewhere() && !error.is_split() => error,
                 opened => return opened,
             }
         }
@@ -645,7 +646,7 @@ async fn open_once(
 /// Opens a source at another node.
 async fn open_remote(
     service: &WatchService,
-    call: &Call,
+    call: &CallContext,
     node: NodeId,
     target: &Target,
     from: Option<Revision>,
@@ -672,7 +673,7 @@ async fn open_remote(
 /// Opens a source at a replica of this node.
 pub(super) fn open_local(
     service: &WatchService,
-    call: &Call,
+    call: &CallContext,
     replica: Replica,
     expected_epoch: RangeEpoch,
     from: Option<Revision>,
@@ -883,7 +884,7 @@ async fn disk_stops_responding(
         stay_until.wait().await;
     }
     let anyone = Target::anywhere(range);
-    while !service.topology.local.is_disk_silent() || service.router.any_host(&anyone).is_err() {
+    while !service.topology.local.is_disk_stalled() || service.router.any_host(&anyone).is_err() {
         holdfast_runtime::sleep(DISK_POLL_INTERVAL).await;
     }
     ApiError::NotReady(format!(

@@ -9,7 +9,7 @@ use super::WatchService;
 use crate::auth::Identity;
 use crate::query::{Query, ReadSpec};
 use crate::topology::Locator;
-use crate::types::{ApiError, Call, ReadLevel};
+use crate::types::{ApiError, CallContext, ReadLevel};
 
 /// Waits until a keyspace other than `watched` has the name `keyspace`, and returns the error that
 /// ends the watch. Its events cannot be continued there, so the client has to read the state again,
@@ -27,7 +27,7 @@ pub(super) async fn replaced(
     }
     // An empty read returns the current revision of the new keyspace, for the error.
     // `direct: false` allows forwarding to other nodes.
-    let call = Call { identity: Identity::system(), deadline, direct: false };
+    let call = CallContext { identity: Identity::system(), deadline, direct: false };
     let locator = Locator::Position { keyspace, position: 0 };
     let spec = ReadSpec { level: ReadLevel::Linearizable, ..ReadSpec::default() };
     match service.router.read(&call, locator, &spec, &Query::GetMany(Vec::<Bytes>::new())).await {

@@ -28,7 +28,7 @@ use crate::auth::Identity;
 use crate::query::{Query, QueryResult, ReadSpec, ScanQuery, VersionsQuery};
 use crate::router::fan_out;
 use crate::topology::{Locator, RangeSpan};
-use crate::types::{ApiError, Call, ReadLevel, Watch};
+use crate::types::{ApiError, CallContext, ReadLevel, Watch};
 
 /// Size of the page that shows whether a range has a key of the watch.
 const FIRST_KEY_BYTES_MAX: u64 = 4 << 10;
@@ -50,7 +50,7 @@ struct LaggingRange {
 /// [`ApiError::SkipsEvents`], or that of a read.
 pub(super) async fn check_first_revision(
     service: &Arc<WatchService>,
-    call: &Call,
+    call: &CallContext,
     request: &Watch,
     filter: &Filter,
     range_spans: Vec<RangeSpan>,
@@ -59,7 +59,7 @@ pub(super) async fn check_first_revision(
         return Ok(None);
     }
     // The checks run with the cluster's own identity, not with the caller's permissions.
-    let own = &Call { identity: Identity::system(), ..call.clone() };
+    let own = &CallContext { identity: Identity::system(), ..call.clone() };
     let checks: Vec<_> = range_spans
         .iter()
         .map(|range_span| behind(service, own, request, filter, *range_span))
@@ -95,7 +95,7 @@ pub(super) async fn check_first_revision(
 /// Returns `None` if `range_span` has reached the revision before the first one.
 async fn behind(
     service: &WatchService,
-    call: &Call,
+    call: &CallContext,
     request: &Watch,
     filter: &Filter,
     range_span: RangeSpan,
@@ -134,7 +134,7 @@ async fn behind(
 /// as the deletion of a key that the client has listed.
 async fn has_events(
     service: &Arc<WatchService>,
-    call: &Call,
+    call: &CallContext,
     request: &Watch,
     filter: &Filter,
     range_span: RangeSpan,
@@ -196,7 +196,7 @@ async fn may_deliver_event(
 /// that the client has listed may be compacted.
 async fn is_prefix_a_key(
     service: &WatchService,
-    call: &Call,
+    call: &CallContext,
     request: &Watch,
 ) -> Result<bool, ApiError> {
     if service.validator.limits.key(&request.key).is_err() {

@@ -56,7 +56,7 @@ const NEEDED: [(Rule, &str, &str); 6] = [
     (Rule::Position, "move", "evidence"),
     (Rule::Order, "cut off", "evidence"),
     (Rule::RemovedIds, "move", "never calm"),
-    (Rule::HandOver, "leave a single node", "proposed by"),
+    (Rule::TransferLeadership, "leave a single node", "proposed by"),
     (Rule::ReachableMajority, "death without a spare node", "no quorum"),
 ];
 

@@ -27,8 +27,8 @@ use holdfast_model::{LogIndex, NodeId, ReplicaId};
 use super::Scenario;
 use super::world::World;
 use crate::{
-    Decision, Leading, Membership, MoveStep, Peer, PlannedMove, RangeRecords, Verdict, can_remove,
-    destroy, may_create, plan_moves, step,
+    Decision, DestroyVerdict, Membership, MoveInputs, MoveStep, Peer, PlannedMove, RangeRecords,
+    can_remove, destroy, may_create, plan_moves, step,
 };
 
 /// A state that can follow.
@@ -209,7 +209,7 @@ impl Successors<'_> {
         for (id, record) in &world.records.replicas {
             let own = world.disks.contains_key(id).then_some(&world.committed);
             let verdict = destroy(record.node, *id, record, own);
-            if !world.is_up(record.node) || verdict != Verdict::Destroy {
+            if !world.is_up(record.node) || verdict != DestroyVerdict::Destroy {
                 continue;
             }
             self.add(format_args!("{} notes {id} and destroys it", record.node), |next| {
@@ -257,7 +257,7 @@ impl Successors<'_> {
         let planned_move = old.unwrap_or(&world.records.planned_move).clone();
         let copy = RangeRecords { planned_move, replicas: world.records.replicas.clone() };
         let peers = peers(world, membership, &copy);
-        let mut leading = Leading {
+        let mut leading = MoveInputs {
             replica: leader,
             membership,
             is_committed: true,
@@ -284,14 +284,14 @@ impl Successors<'_> {
             return;
         }
         match next {
-            MoveStep::HandOver(successor) if is_real => {
+            MoveStep::TransferLeadership(successor) if is_real => {
                 self.add(format_args!("{label}"), |next| next.leader = Some(successor));
             }
             MoveStep::Create(replicas) => self.add(format_args!("{label}"), |next| {
                 next.in_flight
                     .extend(replicas.iter().filter(|(id, _)| !world.disks.contains_key(id)));
             }),
-            MoveStep::Condemn(replica) => self.add(format_args!("{label}"), |next| {
+            MoveStep::MarkRemoved(replica) => self.add(format_args!("{label}"), |next| {
                 let record = next.records.replicas.get_mut(&replica);
                 record.expect("it was read").removed_at = Some(membership.position);
             }),
@@ -330,7 +330,7 @@ fn peers(world: &World, membership: &Membership, copy: &RangeRecords) -> BTreeMa
             applied: LogIndex(u64::from(has_caught_up)),
             is_created,
             has_slot: true,
-            has_room: true,
+            has_disk_space: true,
         };
         (*id, peer)
     };

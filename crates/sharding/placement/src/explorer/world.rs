@@ -155,7 +155,7 @@ impl World {
             weight_milli: 1_000,
             weight_changed_at: None,
             maintained_until: None,
-            silent_for: Duration::from_secs(u64::from(!self.is_up(NodeId(id)))),
+            unreachable_for: Duration::from_secs(u64::from(!self.is_up(NodeId(id)))),
             is_heard_by_others: false,
             stalled_for: Duration::ZERO,
             predecessor: None,
@@ -164,7 +164,7 @@ impl World {
         };
         let range = Range {
             replicas_wanted: phase.replicas,
-            copy: self.published.clone(),
+            membership: self.published.clone(),
             records: self.records.clone(),
             retired: self.retired.clone(),
             caught_up: self.caught_up.clone(),
@@ -173,7 +173,7 @@ impl World {
         ClusterView {
             nodes: (1..=scenario.nodes).map(|id| (NodeId(id), node(id))).collect(),
             ranges: [(RANGE, range)].into(),
-            unfounded: Vec::new(),
+            unbootstrapped: Vec::new(),
             next_replica: ReplicaId(self.replicas().last().map_or(0, |id| id.0 + 1)),
             dead_after: Duration::from_secs(1),
             now: Duration::ZERO,

@@ -33,7 +33,7 @@ pub struct EntryId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// It runs, and its data is not known to be wrong.
-    Sound,
+    Usable,
     /// It runs and votes, but its data differs from that of the other replicas.
     Distrusted,
     /// It is corrupt, or its node has begun to destroy it.
@@ -44,7 +44,7 @@ pub enum Condition {
 
 /// A replica on a remaining node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Remnant {
+pub struct RemainingReplica {
     /// The node that hosts it.
     pub node: NodeId,
     pub replica: ReplicaId,
@@ -62,7 +62,7 @@ pub struct Remnant {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RangeRemains {
     /// The replicas on all remaining nodes.
-    pub replicas: Vec<Remnant>,
+    pub replicas: Vec<RemainingReplica>,
     /// Whether any node holds the range.
     pub is_held: bool,
     /// Whether a node was lost while the range was held. It may have been forced there, and have
@@ -100,9 +100,9 @@ pub enum Fate {
     Undecided(NodeId),
 }
 
-impl Remnant {
+impl RemainingReplica {
     fn votes(&self) -> bool {
-        matches!(self.condition, Condition::Sound | Condition::Distrusted)
+        matches!(self.condition, Condition::Usable | Condition::Distrusted)
     }
 
     fn as_survivor(&self) -> Survivor {
@@ -117,7 +117,7 @@ impl Remnant {
 impl RangeRemains {
     /// Returns what a recovery does with the range. Cost: quadratic in its replicas.
     pub fn fate(&self) -> Fate {
-        let newest = self.newest(Remnant::votes);
+        let newest = self.newest(RemainingReplica::votes);
         if !self.is_held && newest.is_some_and(|newest| self.can_continue(newest)) {
             return Fate::Healthy;
         }
@@ -128,7 +128,7 @@ impl RangeRemains {
         if let Some(forced) = newest.filter(|newest| newest.is_only_member()) {
             return Fate::Forced(forced.as_survivor());
         }
-        match self.newest(|remaining| remaining.condition == Condition::Sound) {
+        match self.newest(|remaining| remaining.condition == Condition::Usable) {
             Some(best) => {
                 Fate::Force { survivor: best.as_survivor(), is_lossless: self.is_lossless(best) }
             }
@@ -137,8 +137,8 @@ impl RangeRemains {
     }
 
     /// Returns the replica with the newest log among those that are `eligible` and not empty.
-    fn newest(&self, eligible: impl Fn(&Remnant) -> bool) -> Option<&Remnant> {
-        let rank = |remaining: &&Remnant| {
+    fn newest(&self, eligible: impl Fn(&RemainingReplica) -> bool) -> Option<&RemainingReplica> {
+        let rank = |remaining: &&RemainingReplica| {
             let mut last = remaining.last.unwrap_or_default();
             // `defect!` is a seeded bug that only tests enable: the longest log wins, whatever its
             // term.
@@ -147,7 +147,7 @@ impl RangeRemains {
             }
             (last, remaining.membership.is_voter(remaining.replica), Reverse(remaining.replica))
         };
-        let has_log = |remaining: &&Remnant| !remaining.membership.members.is_empty();
+        let has_log = |remaining: &&RemainingReplica| !remaining.membership.members.is_empty();
         self.replicas
             .iter()
             .filter(has_log)
@@ -157,8 +157,8 @@ impl RangeRemains {
 
     /// Whether Raft alone brings the range back. It is not enough that some replica can be elected:
     /// the `newest` log may still spread, and its membership would stop the range.
-    fn can_continue(&self, newest: &Remnant) -> bool {
-        let can_be_elected = |candidate: &Remnant| {
+    fn can_continue(&self, newest: &RemainingReplica) -> bool {
+        let can_be_elected = |candidate: &RemainingReplica| {
             candidate.votes()
                 && candidate.membership.is_voter(candidate.replica)
                 && self.has_quorum(&candidate.membership, |voter| voter.last <= candidate.last)
@@ -166,25 +166,33 @@ impl RangeRemains {
         self.has_quorum(&newest.membership, |_| true) && self.replicas.iter().any(can_be_elected)
     }
 
-    fn has_quorum(&self, membership: &Membership, agrees: impl Fn(&Remnant) -> bool) -> bool {
+    fn has_quorum(
+        &self,
+        membership: &Membership,
+        agrees: impl Fn(&RemainingReplica) -> bool,
+    ) -> bool {
         let mut sets = membership.voters.iter();
         sets.all(|set| self.count(set, |r| r.votes() && agrees(r)) >= majority(set.len()))
     }
 
     /// Whether every quorum that can have committed something after the log of `survivor` contains
     /// a usable remaining replica. None of those has a newer log, so nothing was committed.
-    fn is_lossless(&self, survivor: &Remnant) -> bool {
+    fn is_lossless(&self, survivor: &RemainingReplica) -> bool {
         let meets_every_majority = |set: &BTreeSet<ReplicaId>| {
-            set.len() - self.count(set, |r| r.condition == Condition::Sound) < majority(set.len())
+            set.len() - self.count(set, |r| r.condition == Condition::Usable) < majority(set.len())
         };
         let mut sets = survivor.membership.voters.iter().chain(&survivor.committed.voters);
         // A survivor commits alone once it is forced, and may have become corrupt since.
-        let term = |remaining: &Remnant| remaining.last.map(|last| last.term);
+        let term = |remaining: &RemainingReplica| remaining.last.map(|last| last.term);
         let was_forced = self.is_held && self.replicas.iter().any(|r| term(r) > term(survivor));
         !self.was_forced_elsewhere && !was_forced && sets.all(meets_every_majority)
     }
 
-    fn count(&self, set: &BTreeSet<ReplicaId>, counts: impl Fn(&Remnant) -> bool) -> usize {
+    fn count(
+        &self,
+        set: &BTreeSet<ReplicaId>,
+        counts: impl Fn(&RemainingReplica) -> bool,
+    ) -> usize {
         self.replicas.iter().filter(|r| set.contains(&r.replica) && counts(r)).count()
     }
 }

@@ -27,7 +27,7 @@ use crate::{RangeRecords, ReplicaRecord};
 
 /// Returns the records that `range` should have instead of `records`. Repairing them again changes
 /// nothing. If `is_rolled_back`, range 0 was forced.
-pub fn mended_records(
+pub fn repaired_records(
     range: RangeId,
     remains: &RangeRemains,
     records: &RangeRecords,

@@ -33,7 +33,7 @@ mod mend;
 mod spans;
 mod step;
 
-pub use fate::{Condition, EntryId, Fate, RangeRemains, Remnant, Survivor};
-pub use mend::{mended_records, next_unused};
-pub use spans::{Holding, KnownRange, RecoveredSpan, divide_ring};
-pub use step::{NodeFence, RecoveryStep, Situation, recovery_step};
+pub use fate::{Condition, EntryId, Fate, RangeRemains, RemainingReplica, Survivor};
+pub use mend::{next_unused, repaired_records};
+pub use spans::{KnownRange, RecoveredSpan, RemainingData, divide_ring};
+pub use step::{NodeFence, RecoveryStep, RecoveryView, recovery_step};

@@ -25,7 +25,7 @@ use holdfast_model::{RangeEpoch, RangeId, Span};
 
 /// The data that remains of a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Holding {
+pub enum RemainingData {
     /// None that is usable.
     Nothing,
     /// All that it has committed, so it will apply every split that has happened.
@@ -45,7 +45,7 @@ pub struct KnownRange {
     /// Whether it is only known as the child of a planned split, which may never have happened.
     pub is_planned: bool,
     /// Its data.
-    pub holding: Holding,
+    pub remaining_data: RemainingData,
 }
 
 /// A span of the keyspace after the recovery.
@@ -75,7 +75,7 @@ pub fn divide_ring(mut ranges: Vec<KnownRange>) -> Option<Vec<RecoveredSpan>> {
 
 impl KnownRange {
     fn has_data(&self) -> bool {
-        self.holding != Holding::Nothing
+        self.remaining_data != RemainingData::Nothing
     }
 }
 
@@ -111,7 +111,7 @@ fn undivided(span: Span, ranges: &[KnownRange]) -> Option<RecoveredSpan> {
     };
     let recovered_span =
         |epoch, is_rejoined| RecoveredSpan { span, range: Some(owner.id), epoch, is_rejoined };
-    match (newest_part, owner.holding) {
+    match (newest_part, owner.remaining_data) {
         (None, _) => {
             let splits = owner.span.width().ilog2().saturating_sub(span.width().ilog2());
             Some(recovered_span(RangeEpoch(owner.epoch.0 + u64::from(splits)), false))
@@ -122,7 +122,7 @@ fn undivided(span: Span, ranges: &[KnownRange]) -> Option<RecoveredSpan> {
             Some(recovered_span(owner.epoch, true))
         }
         // The survivor has not applied the split, and no other range here has data: undo it.
-        (Some(part), Holding::Survivor(held)) if held.covers(span) => {
+        (Some(part), RemainingData::Survivor(held)) if held.covers(span) => {
             Some(recovered_span(RangeEpoch(part.max(owner.epoch).0 + 1), true))
         }
         (Some(_), _) => None,
@@ -138,20 +138,29 @@ mod tests {
         Span { start: from << 62, end: (to % 4) << 62 }
     }
 
-    fn known(id: u64, span: Span, epoch: u64, holding: Holding) -> KnownRange {
-        KnownRange { id: RangeId(id), span, epoch: RangeEpoch(epoch), is_planned: false, holding }
+    fn known(id: u64, span: Span, epoch: u64, remaining_data: RemainingData) -> KnownRange {
+        KnownRange {
+            id: RangeId(id),
+            span,
+            epoch: RangeEpoch(epoch),
+            is_planned: false,
+            remaining_data,
+        }
     }
 
     /// Returns all that the remaining nodes can know of a range that has had `spans`.
     fn states(id: u64, first_epoch: u64, spans: &[Span]) -> Vec<Option<KnownRange>> {
-        let planned = known(id, spans[0], first_epoch, Holding::Nothing);
+        let planned = known(id, spans[0], first_epoch, RemainingData::Nothing);
         let mut states = vec![None, Some(KnownRange { is_planned: true, ..planned })];
         for (at, span) in spans.iter().enumerate() {
-            let survivors = spans[..=at].iter().map(|applied| Holding::Survivor(*applied));
-            let holdings = survivors.chain([Holding::Nothing]);
-            let holdings = holdings.chain((at + 1 == spans.len()).then_some(Holding::Everything));
+            let survivors = spans[..=at].iter().map(|applied| RemainingData::Survivor(*applied));
+            let holdings = survivors.chain([RemainingData::Nothing]);
+            let holdings =
+                holdings.chain((at + 1 == spans.len()).then_some(RemainingData::Everything));
             let epoch = first_epoch + at as u64;
-            states.extend(holdings.map(|holding| Some(known(id, *span, epoch, holding))));
+            states.extend(
+                holdings.map(|remaining_data| Some(known(id, *span, epoch, remaining_data))),
+            );
         }
         states
     }
@@ -175,21 +184,21 @@ mod tests {
             assert!(
                 own.epoch >= range.epoch && (own.span == range.span || own.epoch > range.epoch)
             );
-            match range.holding {
-                Holding::Survivor(held) => assert!(held.covers(own.span), "{ranges:?}"),
-                Holding::Everything => assert_eq!(own.span, range.span, "{ranges:?}"),
-                Holding::Nothing => {}
+            match range.remaining_data {
+                RemainingData::Survivor(held) => assert!(held.covers(own.span), "{ranges:?}"),
+                RemainingData::Everything => assert_eq!(own.span, range.span, "{ranges:?}"),
+                RemainingData::Nothing => {}
             }
             let is_alone = |held: Span| {
                 let mut others = ranges.iter().filter(|other| other.id != range.id);
                 !others.any(|other| other.has_data() && held.contains(other.span.start))
             };
-            if let Holding::Survivor(held) = range.holding
+            if let RemainingData::Survivor(held) = range.remaining_data
                 && is_alone(held)
             {
                 assert_eq!(own.span, held, "the only copy of some keys is discarded: {ranges:?}");
             }
-            *range = known(range.id.0, own.span, own.epoch.0, Holding::Everything);
+            *range = known(range.id.0, own.span, own.epoch.0, RemainingData::Everything);
         }
         let outline = |one: &RecoveredSpan| (one.span, one.range, one.epoch);
         let again = divide_ring(recovered).unwrap();
@@ -213,8 +222,10 @@ mod tests {
 
     #[test]
     fn planned_child_names_a_span_but_does_not_prove_a_split() {
-        let planned =
-            |id| KnownRange { is_planned: true, ..known(id, quarters(2, 4), 2, Holding::Nothing) };
+        let planned = |id| KnownRange {
+            is_planned: true,
+            ..known(id, quarters(2, 4), 2, RemainingData::Nothing)
+        };
         let owners = |parent| {
             let recovered_spans = divide_ring(vec![planned(3), planned(2), parent]).unwrap();
             recovered_spans
@@ -222,13 +233,16 @@ mod tests {
                 .map(|one| (one.range.unwrap().0, one.epoch.0))
                 .collect::<Vec<_>>()
         };
-        assert_eq!(owners(known(1, Span::ALL, 1, Holding::Everything)), [(1, 1)]);
-        assert_eq!(owners(known(1, quarters(0, 2), 2, Holding::Everything)), [(1, 2), (3, 2)]);
+        assert_eq!(owners(known(1, Span::ALL, 1, RemainingData::Everything)), [(1, 1)]);
+        assert_eq!(
+            owners(known(1, quarters(0, 2), 2, RemainingData::Everything)),
+            [(1, 2), (3, 2)]
+        );
     }
 
     #[test]
     fn two_ranges_with_data_at_one_position_are_refused() {
-        let twins = [1, 2].map(|id| known(id, Span::ALL, 2, Holding::Everything));
+        let twins = [1, 2].map(|id| known(id, Span::ALL, 2, RemainingData::Everything));
         assert_eq!(divide_ring(twins.to_vec()), None);
     }
 }

@@ -51,7 +51,7 @@ pub struct NodeFence {
 
 /// The knowledge of a coordinator after it has surveyed all remaining nodes.
 #[derive(Clone, Copy, Debug)]
-pub struct Situation<'a> {
+pub struct RecoveryView<'a> {
     /// The attempt of this coordinator's last fence; `None` before the first one.
     pub attempt: Option<u64>,
     /// All remaining nodes.
@@ -85,11 +85,11 @@ pub enum RecoveryStep {
     Recreate(Vec<RangeId>),
     /// Write the records of [`repaired_records`](super::repaired_records), provided that no
     /// decision was made since range 0 was read.
-    Mend,
+    RepairMetadata,
 }
 
 /// Returns what the coordinator does next.
-pub fn recovery_step(situation: &Situation<'_>) -> RecoveryStep {
+pub fn recovery_step(situation: &RecoveryView<'_>) -> RecoveryStep {
     let highest = situation.nodes.values().map(|node| node.attempt).max().unwrap_or(0);
     if situation.attempt.is_some_and(|own| own < highest) {
         return RecoveryStep::Stop;
@@ -106,12 +106,12 @@ pub fn recovery_step(situation: &Situation<'_>) -> RecoveryStep {
     if !situation.has_read_system_range {
         return RecoveryStep::Read;
     }
-    rebuild(situation, &fates).unwrap_or(RecoveryStep::Mend)
+    rebuild(situation, &fates).unwrap_or(RecoveryStep::RepairMetadata)
 }
 
 /// Row 2.
 fn fence(
-    situation: &Situation<'_>,
+    situation: &RecoveryView<'_>,
     fates: &BTreeMap<RangeId, Fate>,
     attempt: u64,
 ) -> Option<RecoveryStep> {
@@ -131,7 +131,7 @@ fn fence(
 }
 
 /// Rows 5 to 7.
-fn rebuild(situation: &Situation<'_>, fates: &BTreeMap<RangeId, Fate>) -> Option<RecoveryStep> {
+fn rebuild(situation: &RecoveryView<'_>, fates: &BTreeMap<RangeId, Fate>) -> Option<RecoveryStep> {
     let survivors = to_force(fates);
     if !survivors.is_empty() {
         return Some(RecoveryStep::Force(survivors));

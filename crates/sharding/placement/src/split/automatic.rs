@@ -53,7 +53,7 @@ impl ClusterStats {
     pub fn new(view: &ClusterView, idlest_busy_milli: Option<u32>) -> Self {
         let nodes = view.nodes.values().filter(|node| node.takes_replicas(view.dead_after)).count();
         let stored = |range: &Range| {
-            range.bytes.unwrap_or_default().saturating_mul(range.copy.members.len() as u64)
+            range.bytes.unwrap_or_default().saturating_mul(range.membership.members.len() as u64)
         };
         let total = view.ranges.values().map(stored).fold(0, u64::saturating_add);
         Self {

@@ -79,7 +79,7 @@ pub struct Keyspace {
     /// in which one keyspace takes the name of another.
     pub is_unsettled: bool,
     /// Whether it had a round of automatic splits within [`ROUND_PAUSE`].
-    pub is_resting: bool,
+    pub had_recent_round: bool,
     /// All of its published ranges.
     pub ranges: BTreeMap<RangeId, Candidate>,
 }

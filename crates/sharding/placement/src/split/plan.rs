@@ -167,7 +167,7 @@ fn causes(
                 // Transactions have used keys that a split could separate.
                 waiting.insert(*id, SplitWait::LooseTransactions);
             }
-            Ok(Some(cause)) if !keyspace.is_resting => _ = causes.insert(*id, cause),
+            Ok(Some(cause)) if !keyspace.had_recent_round => _ = causes.insert(*id, cause),
             Ok(_) => {}
             Err(wait) => _ = waiting.insert(*id, wait),
         }
@@ -221,10 +221,11 @@ fn check<'a>(
     let grows_to_two = range.voters().len() == 1
         && planned_move.is_some_and(|planned| planned.add.len() == 1 && planned.remove.is_empty());
     unless(grows_to_two, SplitWait::ThirdNodeIsMissing)?;
-    let is_uniform = !range.copy.is_joint() && range.is_clean() && range.retired.is_empty();
+    let is_uniform = !range.membership.is_joint() && range.is_clean() && range.retired.is_empty();
     unless(planned_move.is_some() || !is_uniform, SplitWait::Moving)?;
-    for host in range.copy.members.values() {
-        let is_there = |node: &crate::Node| node.silent_for.is_zero() && node.stalled_for.is_zero();
+    for host in range.membership.members.values() {
+        let is_there =
+            |node: &crate::Node| node.unreachable_for.is_zero() && node.stalled_for.is_zero();
         unless(!view.nodes.get(host).is_some_and(is_there), SplitWait::Behind(*host))?;
     }
     let report = report.as_ref().filter(|_| range.leader.is_some()).ok_or(SplitWait::NoReport)?;
@@ -250,7 +251,7 @@ impl DiskBudget {
     fn new(view: &ClusterView) -> Self {
         let mut needed: BTreeMap<NodeId, u64> = BTreeMap::new();
         for range in view.ranges.values() {
-            let members = range.copy.members.iter();
+            let members = range.membership.members.iter();
             for (_, node) in
                 members.filter(|(id, _)| range.is_splitting || range.foreign.contains(id))
             {
@@ -264,7 +265,7 @@ impl DiskBudget {
     /// Reserves the space for a split of `range` on all of its nodes, or on none.
     fn reserve(&mut self, view: &ClusterView, range: &Range) -> Result<(), SplitWait> {
         let mut after = Vec::new();
-        for (id, node) in &range.copy.members {
+        for (id, node) in &range.membership.members {
             let more = range.bytes.filter(|_| !range.foreign.contains(id)).unwrap_or_default();
             let needed_bytes = self.0.get(node).copied().unwrap_or_default().saturating_add(more);
             let free_bytes = view.nodes.get(node).map_or(0, |node| node.room_bytes);

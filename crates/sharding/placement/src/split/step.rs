@@ -60,7 +60,7 @@ pub struct Parent {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ParentStep {
     /// Nothing is to be done now.
-    Rest,
+    Idle,
     /// Create the empty child on these nodes.
     Create(BTreeSet<NodeId>),
     /// Propose the split.
@@ -74,7 +74,7 @@ pub enum ParentStep {
 /// Returns what the leader of the parent does next. Call it again after each step.
 pub fn parent_step(parent: &Parent) -> ParentStep {
     if parent.epoch != parent.planned_epoch {
-        return ParentStep::Rest;
+        return ParentStep::Idle;
     }
     let planned_on = Some(parent.planned_on);
     // `defect!` is a seeded bug that only tests enable: an uncommitted membership voids the split.
@@ -87,7 +87,7 @@ pub fn parent_step(parent: &Parent) -> ParentStep {
         return ParentStep::Void;
     }
     if parent.applied_membership != planned_on || parent.last_membership != planned_on {
-        return ParentStep::Rest;
+        return ParentStep::Idle;
     }
     if parent.failing_for >= FENCE_AFTER {
         return ParentStep::Fence;
@@ -100,12 +100,12 @@ pub fn parent_step(parent: &Parent) -> ParentStep {
     match (awaited.is_empty(), parent.may_split) {
         (false, _) => ParentStep::Create(awaited),
         (true, true) => ParentStep::Propose,
-        (true, false) => ParentStep::Rest,
+        (true, false) => ParentStep::Idle,
     }
 }
 
 /// Whether a replica of the child publishes both halves. Empty replicas vote, so an election does
 /// not prove that a majority has the upper half. A committed entry does.
-pub fn may_publish(leads: bool, has_committed_since_birth: bool) -> bool {
-    leads && (has_committed_since_birth || defect!(PUBLISHED_BEFORE_COMMIT))
+pub fn may_publish(leads: bool, has_committed_since_split: bool) -> bool {
+    leads && (has_committed_since_split || defect!(PUBLISHED_BEFORE_COMMIT))
 }

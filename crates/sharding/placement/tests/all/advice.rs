@@ -14,7 +14,7 @@ use super::{Cluster, GIB};
 fn with_a_dead_node() -> Cluster {
     let mut cluster = Cluster::new((0..3).map(|_| node("", 1_000)));
     cluster.found(RangeId(1), &[1, 2, 3].map(NodeId), 3, GIB);
-    cluster.node_mut(3).silent_for = DEAD_AFTER_DEFAULT;
+    cluster.node_mut(3).unreachable_for = DEAD_AFTER_DEFAULT;
     cluster
 }
 
@@ -53,7 +53,7 @@ fn the_node_to_bring_back_is_one_that_has_a_replica_and_is_not_leaving() {
     let mut cluster = Cluster::new((0..4).map(|_| node("", 1_000)));
     cluster.found(RangeId(1), &[2, 3, 4].map(NodeId), 3, GIB);
     for id in [1, 4] {
-        cluster.node_mut(id).silent_for = DEAD_AFTER_DEFAULT;
+        cluster.node_mut(id).unreachable_for = DEAD_AFTER_DEFAULT;
     }
     assert_eq!(reason(&cluster), Reason::NodeIsDown(NodeId(4)));
     let refusal = can_drain(&with_a_dead_node().view, NodeId(3)).unwrap_err().to_string();
@@ -77,7 +77,7 @@ fn no_node_is_asked_for_while_one_is_joining() {
 #[test]
 fn a_joining_node_that_is_lost_or_has_no_weight_is_not_waited_for() {
     let changes: [fn(&mut Node); 2] =
-        [|node| node.silent_for = DEAD_AFTER_DEFAULT, |node| node.weight_milli = 0];
+        [|node| node.unreachable_for = DEAD_AFTER_DEFAULT, |node| node.weight_milli = 0];
     for change in changes {
         let mut cluster = with_a_dead_node();
         join(&mut cluster, 4);
@@ -94,13 +94,13 @@ fn a_third_node_is_asked_for_only_if_there_is_none() {
     join(&mut cluster, 3);
     assert_eq!(reason(&cluster), Reason::NodeIsJoining(third));
     cluster.node_mut(3).state = NodeState::Active;
-    cluster.node_mut(3).silent_for = Duration::from_secs(1);
+    cluster.node_mut(3).unreachable_for = Duration::from_secs(1);
     assert_eq!(reason(&cluster), Reason::TargetIsUnreachable(third));
-    cluster.node_mut(3).silent_for = DEAD_AFTER_DEFAULT;
+    cluster.node_mut(3).unreachable_for = DEAD_AFTER_DEFAULT;
     assert_eq!(reason(&cluster), Reason::NodeIsDown(third));
-    cluster.node_mut(3).silent_for = Duration::ZERO;
+    cluster.node_mut(3).unreachable_for = Duration::ZERO;
     cluster.node_mut(3).room_bytes = 0;
-    assert_eq!(reason(&cluster), Reason::NoRoomAnywhere);
+    assert_eq!(reason(&cluster), Reason::NoSpaceAnywhere);
 }
 
 #[test]

@@ -36,11 +36,12 @@ fn happen(cluster: &mut Cluster, event: Event, id: NodeId) {
         }
         Event::Drain => node_of.state = NodeState::Draining,
         Event::Stay => node_of.state = NodeState::Active,
-        Event::Silence => node_of.silent_for = DEAD_AFTER_DEFAULT,
-        Event::Return => node_of.silent_for = std::time::Duration::ZERO,
+        Event::Silence => node_of.unreachable_for = DEAD_AFTER_DEFAULT,
+        Event::Return => node_of.unreachable_for = std::time::Duration::ZERO,
         Event::Damage => {
             for range in cluster.view.ranges.values_mut().take(3) {
-                let hurt = range.copy.voters[0].iter().find(|r| range.copy.members[r] == id);
+                let hurt =
+                    range.membership.voters[0].iter().find(|r| range.membership.members[r] == id);
                 range.retired.extend(hurt.copied());
             }
         }
@@ -54,12 +55,12 @@ fn happen(cluster: &mut Cluster, event: Event, id: NodeId) {
 
 /// Whether the leader of the range could carry out its planned move now.
 fn is_able(cluster: &Cluster, id: RangeId) -> bool {
-    let is_silent = |node: &NodeId| !cluster.view.nodes[node].silent_for.is_zero();
+    let is_silent = |node: &NodeId| !cluster.view.nodes[node].unreachable_for.is_zero();
     let range = cluster.range(id.0);
     let mut newcomers =
         range.records.planned_move.iter().flat_map(|planned_move| planned_move.add.values());
-    let alive = range.copy.members.values().filter(|node| !is_silent(node)).count();
-    !newcomers.any(is_silent) && alive * 2 > range.copy.members.len()
+    let alive = range.membership.members.values().filter(|node| !is_silent(node)).count();
+    !newcomers.any(is_silent) && alive * 2 > range.membership.members.len()
 }
 
 proptest! {
@@ -81,12 +82,12 @@ proptest! {
                 }
             }
         }
-        cluster.view.nodes.values_mut().for_each(|node| node.silent_for = Default::default());
+        cluster.view.nodes.values_mut().for_each(|node| node.unreachable_for = Default::default());
         let plan = cluster.settle();
         let active = |node: &&Node| node.state == NodeState::Active;
         let takers = cluster.view.nodes.values().filter(active).count();
         for (id, range) in &cluster.view.ranges {
-            let voters = range.copy.voters[0].len();
+            let voters = range.membership.voters[0].len();
             let reason = plan.waiting.get(id);
             // One with a damaged voter and no other node is short as well.
             let is_short = matches!(

@@ -6,7 +6,7 @@ use std::time::Duration;
 use holdfast_model::{KeyspaceId, LogIndex, NodeId, RangeId, ReplicaId};
 use holdfast_placement::{
     ClusterView, DEAD_AFTER_DEFAULT, Decision, Membership, Node, NodeState, Plan, PlannedMove,
-    Range, RangeRecords, Reason, ReplicaRecord, homes, plan_moves,
+    Range, RangeRecords, Reason, ReplicaRecord, initial_nodes, plan_moves,
 };
 use holdfast_ring::{Ring, RingNode};
 
@@ -17,7 +17,7 @@ const ROUNDS_MAX: usize = 2_000;
 
 /// A range with these members, and defaults for everything else.
 pub fn range_with(members: Membership) -> Range {
-    Range { copy: members, ..Range::default() }
+    Range { membership: members, ..Range::default() }
 }
 
 /// A node in `zone` that takes replicas.
@@ -28,7 +28,7 @@ pub fn node(zone: &str, weight_milli: u32) -> Node {
         weight_milli,
         weight_changed_at: None,
         maintained_until: None,
-        silent_for: Duration::ZERO,
+        unreachable_for: Duration::ZERO,
         is_heard_by_others: false,
         stalled_for: Duration::ZERO,
         predecessor: None,
@@ -51,7 +51,7 @@ impl Cluster {
         let view = ClusterView {
             nodes,
             ranges: BTreeMap::new(),
-            unfounded: Vec::new(),
+            unbootstrapped: Vec::new(),
             next_replica: ReplicaId(1_000),
             dead_after: DEAD_AFTER_DEFAULT,
             now: Duration::from_secs(1_000_000),
@@ -94,7 +94,7 @@ impl Cluster {
     pub fn create(&mut self, count: u64, replicas: usize) {
         let first = self.view.ranges.keys().last().map_or(1, |last| last.0 + 1);
         let ranges: Vec<_> = (first..first + count).map(|id| (RangeId(id), replicas)).collect();
-        for (id, nodes) in homes(&self.view, &ranges) {
+        for (id, nodes) in initial_nodes(&self.view, &ranges) {
             self.found(id, &nodes, replicas, 0);
             self.range_mut(id.0).keyspace = Some(KeyspaceId(first));
         }
@@ -112,7 +112,7 @@ impl Cluster {
         let replicas_of = members.iter().map(|(id, node)| (*id, record(*node))).collect();
         let range = Range {
             replicas_wanted: replicas,
-            copy: Membership { position: LogIndex(1), voters, members },
+            membership: Membership { position: LogIndex(1), voters, members },
             records: RangeRecords { planned_move: None, replicas: replicas_of },
             leader: None,
             bytes: Some(bytes),
@@ -125,9 +125,9 @@ impl Cluster {
     /// Lets the range be led by one of its voters, not always by the first.
     fn lead(&mut self, id: RangeId) {
         let range = self.view.ranges.get_mut(&id).unwrap();
-        let index = id.0 as usize % range.copy.voters[0].len();
-        let leader = range.copy.voters[0].iter().nth(index).unwrap();
-        range.leader = Some(range.copy.members[leader]);
+        let index = id.0 as usize % range.membership.voters[0].len();
+        let leader = range.membership.voters[0].iter().nth(index).unwrap();
+        range.leader = Some(range.membership.members[leader]);
     }
 
     pub fn range(&self, id: u64) -> &Range {
@@ -151,14 +151,14 @@ impl Cluster {
 
     /// Returns the nodes of the range's voters.
     pub fn hosts(&self, id: u64) -> BTreeSet<u64> {
-        let copy = &self.range(id).copy;
-        copy.voters[0].iter().map(|replica| copy.members[replica].0).collect()
+        let membership = &self.range(id).membership;
+        membership.voters[0].iter().map(|replica| membership.members[replica].0).collect()
     }
 
     /// Returns the number of replicas on each node.
     pub fn loads(&self) -> BTreeMap<NodeId, usize> {
         let mut loads: BTreeMap<_, _> = self.view.nodes.keys().map(|id| (*id, 0)).collect();
-        let members = self.view.ranges.values().flat_map(|range| range.copy.members.values());
+        let members = self.view.ranges.values().flat_map(|range| range.membership.members.values());
         members.for_each(|node| *loads.get_mut(node).unwrap() += 1);
         loads
     }
@@ -184,7 +184,7 @@ impl Cluster {
                     // The range's leader removes newcomers that are no longer planned.
                     let newcomers = before.iter().flat_map(|before| before.add.keys());
                     for id in newcomers.filter(|id| !planned_move.add.contains_key(*id)) {
-                        range.copy.members.remove(id);
+                        range.membership.members.remove(id);
                         range.records.replicas.remove(id);
                     }
                     range.records.replicas.extend(records);
@@ -202,29 +202,29 @@ impl Cluster {
     fn withdraw(&mut self, id: RangeId) {
         let range = self.view.ranges.get_mut(&id).unwrap();
         let planned_move = range.records.planned_move.take().unwrap();
-        range.copy.members.retain(|id, _| !planned_move.add.contains_key(id));
+        range.membership.members.retain(|id, _| !planned_move.add.contains_key(id));
         range.records.replicas.retain(|id, _| !planned_move.add.contains_key(id));
-        range.copy.position.0 += 1;
+        range.membership.position.0 += 1;
     }
 
     /// Carries out the planned move of a range, as its leader and the nodes would.
     pub fn fulfil(&mut self, id: RangeId) {
         let range = self.view.ranges.get_mut(&id).unwrap();
         let Some(planned_move) = range.records.planned_move.clone() else { return };
-        let is_new = |id: &&ReplicaId| !range.copy.members.contains_key(id);
+        let is_new = |id: &&ReplicaId| !range.membership.members.contains_key(id);
         self.copied += planned_move.add.keys().filter(is_new).count();
-        range.copy.position.0 += 1;
-        range.copy.members.extend(&planned_move.add);
-        let mut voters = range.copy.voters[0].clone();
+        range.membership.position.0 += 1;
+        range.membership.members.extend(&planned_move.add);
+        let mut voters = range.membership.voters[0].clone();
         voters.extend(planned_move.add.keys());
         voters.retain(|id| !planned_move.remove.contains(id));
-        if range.copy.voters[0].len() == 1 && voters.len() == 2 {
+        if range.membership.voters[0].len() == 1 && voters.len() == 2 {
             range.caught_up.extend(voters);
             return;
         }
-        range.copy.members.retain(|id, _| voters.contains(id));
+        range.membership.members.retain(|id, _| voters.contains(id));
         range.records.replicas.retain(|id, _| voters.contains(id));
-        range.copy.voters = vec![voters];
+        range.membership.voters = vec![voters];
         range.records.planned_move = None;
         range.retired.retain(|id| !planned_move.remove.contains(id));
         self.lead(id);
@@ -234,7 +234,7 @@ impl Cluster {
     fn check_zones(&self, id: RangeId, planned_move: &PlannedMove) {
         let range = &self.view.ranges[&id];
         let before = self.hosts(id.0);
-        let removed = planned_move.remove.iter().map(|replica| range.copy.members[replica].0);
+        let removed = planned_move.remove.iter().map(|replica| range.membership.members[replica].0);
         let removed: BTreeSet<u64> = removed.collect();
         let mut after: BTreeSet<u64> = before.difference(&removed).copied().collect();
         after.extend(planned_move.add.values().map(|node| node.0));
@@ -245,7 +245,7 @@ impl Cluster {
         }
         let takes = |(id, node): &(&NodeId, &Node)| {
             let is_free = range.records.replicas.values().all(|record| record.node != **id);
-            let is_well = node.weight_milli > 0 && node.silent_for.is_zero();
+            let is_well = node.weight_milli > 0 && node.unreachable_for.is_zero();
             node.state == NodeState::Active && is_well && is_free
         };
         let mut takers = self.view.nodes.iter().filter(takes);

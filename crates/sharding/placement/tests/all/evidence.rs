@@ -1,7 +1,7 @@
 //! Evidence against replicas, and the ids that a node never takes again.
 
 use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
-use holdfast_placement::{Membership, Refusal, ReplicaRecord, Verdict, destroy, may_create};
+use holdfast_placement::{DestroyVerdict, Membership, Refusal, ReplicaRecord, destroy, may_create};
 
 const NODE: NodeId = NodeId(4);
 const REPLICA: ReplicaId = ReplicaId(7);
@@ -13,9 +13,9 @@ fn record(removed_at: Option<u64>) -> ReplicaRecord {
 
 #[test]
 fn only_evidence_that_names_the_node_destroys_a_replica() {
-    assert_eq!(destroy(NODE, REPLICA, &record(None), None), Verdict::Keep);
-    assert_eq!(destroy(NodeId(5), REPLICA, &record(Some(9)), None), Verdict::Keep);
-    assert_eq!(destroy(NODE, REPLICA, &record(Some(9)), None), Verdict::Destroy);
+    assert_eq!(destroy(NODE, REPLICA, &record(None), None), DestroyVerdict::Keep);
+    assert_eq!(destroy(NodeId(5), REPLICA, &record(Some(9)), None), DestroyVerdict::Keep);
+    assert_eq!(destroy(NODE, REPLICA, &record(Some(9)), None), DestroyVerdict::Destroy);
 }
 
 #[test]
@@ -26,8 +26,8 @@ fn a_member_of_a_newer_membership_is_never_destroyed() {
         members: [(REPLICA, NODE)].into(),
     };
     let verdict = |position| destroy(NODE, REPLICA, &record(Some(9)), Some(&membership(position)));
-    assert_eq!(verdict(8), Verdict::Destroy, "it was a member before");
-    assert_eq!(verdict(10), Verdict::Alarm);
+    assert_eq!(verdict(8), DestroyVerdict::Destroy, "it was a member before");
+    assert_eq!(verdict(10), DestroyVerdict::Alarm);
 }
 
 #[test]

@@ -59,10 +59,10 @@ impl Fleet {
 
     /// Silences a node for so long that it counts as lost. Others lead its ranges since.
     pub fn lose(&mut self, id: u64) {
-        self.cluster.node_mut(id).silent_for = DEAD_AFTER_DEFAULT;
+        self.cluster.node_mut(id).unreachable_for = DEAD_AFTER_DEFAULT;
         let ranges = self.cluster.view.ranges.values_mut();
         for range in ranges.filter(|range| range.leader == Some(NodeId(id))) {
-            range.leader = range.copy.members.values().copied().find(|node| node.0 != id);
+            range.leader = range.membership.members.values().copied().find(|node| node.0 != id);
         }
     }
 
@@ -95,8 +95,8 @@ impl Fleet {
     fn pass_time(&mut self) {
         self.cluster.view.now += ROUND;
         let nodes = self.cluster.view.nodes.values_mut();
-        let silent = nodes.filter(|node| !node.silent_for.is_zero());
-        silent.for_each(|node| node.silent_for += ROUND);
+        let silent = nodes.filter(|node| !node.unreachable_for.is_zero());
+        silent.for_each(|node| node.unreachable_for += ROUND);
         self.moving.values_mut().for_each(|rounds| *rounds -= 1);
         let arrived = self.moving.iter().filter(|(_, rounds)| **rounds == 0);
         arrived.for_each(|(id, _)| self.cluster.fulfil(*id));

@@ -245,7 +245,7 @@ fn nothing_moves_for_balance_while_the_size_of_a_range_is_unknown() {
     cluster.range_mut(7).bytes = size;
     // One that has lost its majority may never have a leader again that reports its size.
     for id in 5..=7 {
-        let lost = Node { silent_for: DEAD_AFTER_DEFAULT, ..node("", 1_000) };
+        let lost = Node { unreachable_for: DEAD_AFTER_DEFAULT, ..node("", 1_000) };
         cluster.view.nodes.insert(NodeId(id), lost);
     }
     cluster.found(RangeId(99), &[5, 6, 7].map(NodeId), 3, 0);
@@ -310,7 +310,7 @@ fn grow_to_three(replicas: usize) {
     for id in 1..=4 {
         assert_eq!(plan.waiting[&RangeId(id)], Reason::ThirdNodeIsMissing);
         assert_eq!(cluster.hosts(id), [1].into(), "the second replica has no vote");
-        assert_eq!(cluster.range(id).copy.members.len(), 2);
+        assert_eq!(cluster.range(id).membership.members.len(), 2);
     }
     let mut moved = cluster.clone();
     assert_eq!(can_drain(&moved.view, NodeId(1)), Ok(()));

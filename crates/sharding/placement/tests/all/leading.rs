@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
 use holdfast_placement::{
-    Cause, Leading, Membership, MoveStep, Peer, PlannedMove, RangeRecords, Reason, ReplicaRecord,
-    step,
+    Cause, Membership, MoveInputs, MoveStep, Peer, PlannedMove, RangeRecords, Reason,
+    ReplicaRecord, step,
 };
 
 /// The view of replica 1, which leads replicas 1, 2 and 3 on nodes 1, 2 and 3 at position 5.
@@ -35,7 +35,7 @@ impl View {
             applied: LogIndex(100),
             is_created: true,
             has_slot: true,
-            has_room: true,
+            has_disk_space: true,
         };
         let peers = (1..=6).map(|id| (ReplicaId(id), peer)).collect();
         let copy = RangeRecords::default();
@@ -78,7 +78,7 @@ impl View {
     }
 
     fn step(&self) -> MoveStep {
-        step(&Leading {
+        step(&MoveInputs {
             replica: ReplicaId(1),
             membership: &self.membership,
             is_committed: self.is_committed,
@@ -94,7 +94,7 @@ impl View {
 #[test]
 fn a_leader_rests_without_a_planned_move_and_waits_for_the_last_change() {
     let mut view = View::new(&[1, 2, 3], &[]);
-    assert_eq!(view.step(), MoveStep::Rest);
+    assert_eq!(view.step(), MoveStep::Idle);
     view.is_committed = false;
     assert_eq!(view.step(), MoveStep::Wait(Reason::Uncommitted));
 }
@@ -106,7 +106,7 @@ fn a_joint_membership_is_finished_by_a_leader_that_stays() {
         MoveStep::Finish(ids(&[1, 2, 4]))
     );
     let leaves = View::new(&[1, 2, 3], &[4]).joint(&[2, 3, 4]).peer(3, |peer| peer.applied.0 += 1);
-    assert_eq!(leaves.step(), MoveStep::HandOver(ReplicaId(3)), "it has applied most");
+    assert_eq!(leaves.step(), MoveStep::TransferLeadership(ReplicaId(3)), "it has applied most");
     let alone = View::new(&[1], &[2]).joint(&[2]).peer(2, |peer| peer.connected_for = None);
     assert_eq!(alone.step(), MoveStep::Wait(Reason::NoSuccessor));
 }
@@ -118,15 +118,15 @@ fn a_leader_reads_range_0_before_it_acts_on_the_absence_of_a_planned_move() {
     assert_eq!(learner.read().step(), MoveStep::RemoveLearner(ReplicaId(4)));
     let mut wanted = View::new(&[1, 2, 3], &[4]).planned_move(&[4], &[3], 4).read();
     wanted.copy.planned_move = None;
-    assert_eq!(wanted.step(), MoveStep::Rest, "the copy lacks a planned move that exists");
+    assert_eq!(wanted.step(), MoveStep::Idle, "the copy lacks a planned move that exists");
 }
 
 #[test]
 fn evidence_is_written_after_the_position_has_moved() {
     let on = |planned_on| View::new(&[1, 2, 3], &[]).record(4, planned_on).read().step();
     assert_eq!(on(5), MoveStep::Fence(ids(&[1, 2, 3])));
-    assert_eq!(on(4), MoveStep::Condemn(ReplicaId(4)));
-    assert_eq!(on(6), MoveStep::Rest, "this leader is deposed or behind");
+    assert_eq!(on(4), MoveStep::MarkRemoved(ReplicaId(4)));
+    assert_eq!(on(6), MoveStep::Idle, "this leader is deposed or behind");
 }
 
 #[test]
@@ -139,8 +139,8 @@ fn newcomers_are_created_and_enter_in_one_entry_on_the_planned_position_only() {
     assert_eq!(planned_move(6).step(), MoveStep::Wait(Reason::LeaderIsBehind));
     let busy = planned_move(5).peer(3, |peer| peer.has_slot = false);
     assert_eq!(busy.step(), MoveStep::Wait(Reason::TargetIsBusy(NodeId(3))));
-    let full = planned_move(5).peer(2, |peer| peer.has_room = false);
-    assert_eq!(full.step(), MoveStep::Wait(Reason::NoRoom(NodeId(2))));
+    let full = planned_move(5).peer(2, |peer| peer.has_disk_space = false);
+    assert_eq!(full.step(), MoveStep::Wait(Reason::NoSpace(NodeId(2))));
 }
 
 #[test]
@@ -190,7 +190,7 @@ fn one_voter_never_becomes_two_and_newcomers_prove_themselves_for_a_minute() {
 fn a_leader_that_is_to_go_hands_over_first_unless_nobody_stays() {
     let leaves =
         View::new(&[1, 2, 3], &[4]).planned_move(&[4], &[1], 4).peer(2, |peer| peer.applied.0 += 1);
-    assert_eq!(leaves.step(), MoveStep::HandOver(ReplicaId(2)));
+    assert_eq!(leaves.step(), MoveStep::TransferLeadership(ReplicaId(2)));
     let alone = View::new(&[1], &[2]).planned_move(&[2], &[1], 4);
     assert_eq!(alone.step(), MoveStep::ChangeVoters(ids(&[2])));
 }

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use holdfast_model::{NodeId, RangeId, ReplicaId};
 use holdfast_placement::{
-    CannotMove, DEAD_AFTER_DEFAULT, Decision, NodeState, Reason, homes, manual_move, plan_moves,
+    CannotMove, DEAD_AFTER_DEFAULT, Decision, NodeState, Reason, initial_nodes, manual_move,
+    plan_moves,
 };
 
 use super::cluster::node;
@@ -47,7 +48,7 @@ fn an_order_that_cannot_succeed_is_refused() {
     assert_eq!(ordered(&cluster, 1, 9), CannotMove::AcceptsNoReplicas(NodeId(9)));
     cluster.node_mut(4).room_bytes = GIB;
     let refusal = ordered(&cluster, 1, 4);
-    assert_eq!(refusal, CannotMove::Range(RANGE, Reason::NoRoom(NodeId(4))));
+    assert_eq!(refusal, CannotMove::Range(RANGE, Reason::NoSpace(NodeId(4))));
     let expected = "range 1 cannot be moved: node 4 lacks disk space for the range";
     assert_eq!(refusal.to_string(), expected, "numbers as in the tables");
     cluster.node_mut(4).state = NodeState::Draining;
@@ -60,18 +61,18 @@ fn an_order_that_cannot_succeed_is_refused() {
 fn new_ranges_begin_on_nodes_that_answer_or_can_do_without_the_others() {
     let mut cluster = Cluster::new((0..4).map(|_| node("", 1_000)));
     let hosts = |cluster: &Cluster, wanted| {
-        let mut nodes = homes(&cluster.view, &[(RANGE, wanted)]).remove(&RANGE).unwrap();
+        let mut nodes = initial_nodes(&cluster.view, &[(RANGE, wanted)]).remove(&RANGE).unwrap();
         nodes.sort_unstable();
         nodes.into_iter().map(|node| node.0).collect::<Vec<_>>()
     };
-    cluster.node_mut(2).silent_for = Duration::from_secs(1);
+    cluster.node_mut(2).unreachable_for = Duration::from_secs(1);
     assert_eq!(hosts(&cluster, 3), [1, 3, 4]);
     cluster.node_mut(4).state = NodeState::Draining;
     assert_eq!(hosts(&cluster, 3), [1, 2, 3], "node 2 restarts");
-    cluster.node_mut(2).silent_for = DEAD_AFTER_DEFAULT;
+    cluster.node_mut(2).unreachable_for = DEAD_AFTER_DEFAULT;
     assert_eq!(hosts(&cluster, 3), [1, 2, 3], "two of three begin");
     assert_eq!(hosts(&cluster, 2), [1, 3]);
-    cluster.node_mut(2).silent_for = Duration::ZERO;
+    cluster.node_mut(2).unreachable_for = Duration::ZERO;
     cluster.node_mut(2).room_bytes = 0;
     assert_eq!(hosts(&cluster, 3), [1, 2, 3], "a full node still votes");
     cluster.node_mut(2).state = NodeState::Removed;
@@ -82,10 +83,10 @@ fn new_ranges_begin_on_nodes_that_answer_or_can_do_without_the_others() {
 fn keyspaces_that_are_created_at_the_same_time_do_not_choose_the_same_nodes() {
     let mut cluster = cluster(&[""; 6]);
     for id in (2..14).map(RangeId) {
-        let nodes = homes(&cluster.view, &[(id, 3)]).into_values();
-        cluster.view.unfounded.extend(nodes);
+        let nodes = initial_nodes(&cluster.view, &[(id, 3)]).into_values();
+        cluster.view.unbootstrapped.extend(nodes);
     }
-    for (id, nodes) in (2..).map(RangeId).zip(std::mem::take(&mut cluster.view.unfounded)) {
+    for (id, nodes) in (2..).map(RangeId).zip(std::mem::take(&mut cluster.view.unbootstrapped)) {
         cluster.found(id, &nodes, 3, 0);
     }
     assert_eq!(plan_moves(&cluster.view).decisions, []);

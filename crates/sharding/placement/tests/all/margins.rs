@@ -69,10 +69,10 @@ fn no_zone_holds_a_majority_of_new_ranges() {
 fn no_zone_holds_a_majority_once_a_lost_zone_has_returned() {
     let mut cluster = in_zones("aaabbbccc").with_system_range(5);
     cluster.create(16, 5);
-    (7..=9).for_each(|id| cluster.node_mut(id).silent_for = DEAD_AFTER_DEFAULT);
+    (7..=9).for_each(|id| cluster.node_mut(id).unreachable_for = DEAD_AFTER_DEFAULT);
     cluster.settle();
     assert_eq!(exposed(&cluster).len(), 17, "two zones are left");
-    (7..=9).for_each(|id| cluster.node_mut(id).silent_for = Duration::ZERO);
+    (7..=9).for_each(|id| cluster.node_mut(id).unreachable_for = Duration::ZERO);
     cluster.settle();
     none_is_exposed(&cluster);
 }
@@ -154,7 +154,7 @@ fn growth_by_two_gives_way_to_a_repair() {
     cluster.found(RangeId(1), &[1, 2, 3].map(NodeId), 5, GIB);
     cluster.decide();
     assert_eq!(cluster.range(1).records.planned_move.as_ref().unwrap().add.len(), 2);
-    cluster.node_mut(3).silent_for = DEAD_AFTER_DEFAULT;
+    cluster.node_mut(3).unreachable_for = DEAD_AFTER_DEFAULT;
     assert!(matches!(cluster.decide().decisions[..], [Decision::Withdraw { .. }]));
     cluster.settle();
     assert_eq!(cluster.hosts(1), [1, 2, 4, 5, 6].into());
@@ -173,7 +173,7 @@ fn manual_move_does_not_give_a_zone_the_majority() {
 fn drain_waits_for_the_other_node_of_its_zone() {
     let mut cluster = in_zones("abcac");
     cluster.found(RangeId(1), &[1, 2, 3].map(NodeId), 3, GIB);
-    cluster.node_mut(5).silent_for = DEAD_AFTER_DEFAULT;
+    cluster.node_mut(5).unreachable_for = DEAD_AFTER_DEFAULT;
     let reason = Reason::ZoneIsDown(NodeId(5));
     let refusal = CannotLeave::Range { range: RangeId(1), reason };
     assert_eq!(can_drain(&cluster.view, NodeId(3)), Err(refusal));
@@ -200,7 +200,7 @@ fn without_two_volumes() -> Cluster {
     let mut cluster = in_zones("aaaaa").with_system_range(5);
     cluster.create(16, 3);
     for old in [4, 5] {
-        cluster.node_mut(old).silent_for = DEAD_AFTER_DEFAULT;
+        cluster.node_mut(old).unreachable_for = DEAD_AFTER_DEFAULT;
         join(&mut cluster, "a", Some(old));
     }
     cluster
@@ -238,7 +238,7 @@ fn successor_takes_healthy_replicas_once_its_predecessor_is_removed() {
 fn range_does_not_move_between_two_zones_while_the_third_has_only_a_successor() {
     let mut cluster = in_zones("aabbc");
     cluster.found(RangeId(1), &[1, 2, 3].map(NodeId), 3, GIB);
-    cluster.node_mut(5).silent_for = DEAD_AFTER_DEFAULT;
+    cluster.node_mut(5).unreachable_for = DEAD_AFTER_DEFAULT;
     join(&mut cluster, "c", Some(5));
     let plan = cluster.decide();
     assert_eq!(plan.decisions, []);
@@ -253,7 +253,7 @@ fn range_does_not_move_between_two_zones_while_the_third_has_only_a_successor() 
 fn repair_gives_up_a_newcomer_whose_disk_hangs() {
     let mut cluster = in_zones("aaaaa");
     cluster.found(RangeId(1), &[1, 2, 3].map(NodeId), 3, GIB);
-    cluster.node_mut(3).silent_for = DEAD_AFTER_DEFAULT;
+    cluster.node_mut(3).unreachable_for = DEAD_AFTER_DEFAULT;
     cluster.decide();
     let planned_move = cluster.range(1).records.planned_move.as_ref().unwrap();
     let hung = *planned_move.add.values().next().unwrap();

@@ -29,8 +29,8 @@ fn with_lost_copies(ranges: u64) -> Cluster {
     cluster
 }
 
-fn silence(cluster: &mut Cluster, id: u64, silent_for: Duration) {
-    cluster.node_mut(id).silent_for = silent_for;
+fn silence(cluster: &mut Cluster, id: u64, unreachable_for: Duration) {
+    cluster.node_mut(id).unreachable_for = unreachable_for;
 }
 
 fn planned_move(plan: &Plan) -> Option<&PlannedMove> {
@@ -186,7 +186,7 @@ fn a_repair_ends_if_the_node_returns_or_is_maintained_unless_its_newcomer_is_a_l
     assert_eq!(plan_moves(&maintained.view).decisions, std::slice::from_ref(&withdrawn));
     silence(&mut cluster, 3, Duration::ZERO);
     assert_eq!(plan_moves(&cluster.view).decisions, [withdrawn]);
-    cluster.range_mut(1).copy.members.extend(add);
+    cluster.range_mut(1).membership.members.extend(add);
     assert_eq!(plan_moves(&cluster.view).decisions, []);
 }
 
@@ -197,7 +197,7 @@ fn the_other_copy_of_a_single_voter_stays_while_its_node_is_away_until_there_are
     cluster.view.nodes.insert(NodeId(3), node("", 1_000));
     let both = planned_move(&cluster.decide()).unwrap().add.clone();
     assert!(both.values().eq(&[2, 3].map(NodeId)), "{both:?}");
-    cluster.range_mut(1).copy.members.extend(both.clone());
+    cluster.range_mut(1).membership.members.extend(both.clone());
     cluster.range_mut(1).caught_up.clear();
     cluster.view.nodes.insert(NodeId(4), node("", 1_000));
     assert_eq!(plan_moves(&cluster.view).decisions, [], "the new one has not caught up");
@@ -237,7 +237,7 @@ fn a_single_voter_keeps_one_newcomer_if_the_node_of_the_other_leaves() {
     cluster.view.nodes.extend([2, 3].map(|id| (NodeId(id), node("", 1_000))));
     let mut newcomers = planned_move(&cluster.decide()).unwrap().add.clone();
     assert_eq!(newcomers.len(), 2);
-    cluster.range_mut(1).copy.members.extend(newcomers.clone());
+    cluster.range_mut(1).membership.members.extend(newcomers.clone());
     cluster.node_mut(3).state = NodeState::Draining;
     let kept = planned_move(&plan_moves(&cluster.view)).unwrap().clone();
     newcomers.retain(|_, host| host.0 == 2);
@@ -245,7 +245,11 @@ fn a_single_voter_keeps_one_newcomer_if_the_node_of_the_other_leaves() {
     cluster.range_mut(1).records.planned_move = Some(kept);
     cluster.view.nodes.insert(NodeId(4), node("", 1_000));
     assert_eq!(plan_moves(&cluster.view).decisions, [], "the other one is still a member");
-    cluster.range_mut(1).copy.members.retain(|id, host| newcomers.contains_key(id) || host.0 == 1);
+    cluster
+        .range_mut(1)
+        .membership
+        .members
+        .retain(|id, host| newcomers.contains_key(id) || host.0 == 1);
     assert_eq!(planned_move(&cluster.decide()).unwrap().add.len(), 2);
 }
 
@@ -286,7 +290,7 @@ fn a_damaged_replica_is_replaced_elsewhere_or_else_where_it_was() {
         assert_eq!(first.add.is_empty(), nodes == 3, "it has to be destroyed first");
         cluster.settle();
         assert_eq!(cluster.hosts(1), hosts.into());
-        assert!(!cluster.range(1).copy.members.contains_key(&ReplicaId(1_002)));
+        assert!(!cluster.range(1).membership.members.contains_key(&ReplicaId(1_002)));
     }
 }
 
@@ -304,13 +308,13 @@ fn a_move_ends_if_the_newcomer_is_damaged_or_its_node_leaves_is_lost_or_full() {
     full.node_mut(to.0).room_bytes = GIB;
     assert_eq!(plan_moves(&full.view).decisions, [], "a part of it may have arrived");
     full.view.now += Duration::from_secs(10);
-    assert_eq!(reason(&full), Reason::NoRoom(to), "the leader does not begin to send 1 GiB");
+    assert_eq!(reason(&full), Reason::NoSpace(to), "the leader does not begin to send 1 GiB");
     full.view.now -= Duration::from_secs(3600);
-    assert_eq!(reason(&full), Reason::NoRoom(to), "it was planned by a wrong clock");
-    full.range_mut(1).copy.members.extend(planned_move(&plan).unwrap().add.clone());
+    assert_eq!(reason(&full), Reason::NoSpace(to), "it was planned by a wrong clock");
+    full.range_mut(1).membership.members.extend(planned_move(&plan).unwrap().add.clone());
     assert_eq!(plan_moves(&full.view).decisions, [], "the rest still fits");
     full.node_mut(to.0).room_bytes = 0;
-    assert_eq!(reason(&full), Reason::NoRoom(to));
+    assert_eq!(reason(&full), Reason::NoSpace(to));
     let mut lost = cluster.clone();
     silence(&mut lost, to.0, DEAD_AFTER_DEFAULT);
     assert_eq!(reason(&lost), Reason::NewcomerIsLost(to));
@@ -341,7 +345,7 @@ fn urgent_ranges_take_the_slots_first() {
         cluster.found(RangeId(id), &[1, 2, 3].map(NodeId), 3, GIB);
     }
     cluster.node_mut(3).state = NodeState::Draining;
-    let damaged = *cluster.range(8).copy.members.keys().next().unwrap();
+    let damaged = *cluster.range(8).membership.members.keys().next().unwrap();
     cluster.range_mut(8).retired.insert(damaged);
     let plan = plan_moves(&cluster.view);
     assert!(matches!(plan.decisions[0], Decision::Move { range: RangeId(8), .. }));
@@ -383,9 +387,9 @@ fn a_drain_that_cannot_succeed_is_refused_with_the_remedy() {
 fn a_range_that_shrinks_loses_its_wrong_replicas_first_and_waits_while_they_are_not_known() {
     let mut cluster = one_range(4);
     cluster.range_mut(1).replicas_wanted = 1;
-    cluster.range_mut(1).is_doubtful = true;
+    cluster.range_mut(1).has_unresolved_divergence = true;
     assert_eq!(waits(&cluster, 1), Some(Reason::ReplicasDiffer));
-    cluster.range_mut(1).is_doubtful = false;
+    cluster.range_mut(1).has_unresolved_divergence = false;
     // The silent ones would go first otherwise.
     silence(&mut cluster, 2, Duration::from_secs(1));
     for wrong in [1_000, 1_002].map(ReplicaId) {
@@ -431,7 +435,7 @@ fn the_removal_of_an_unfit_voter_is_given_up_when_another_one_is_retired() {
 fn a_replica_that_differs_from_a_majority_without_proof_is_given_up_once_it_is_lost() {
     let mut cluster = one_range(3);
     let range = cluster.range_mut(1);
-    (range.replicas_wanted, range.is_doubtful) = (1, true);
+    (range.replicas_wanted, range.has_unresolved_divergence) = (1, true);
     range.wrong = [ReplicaId(1_002)].into();
     silence(&mut cluster, 3, DEAD_AFTER_DEFAULT - Duration::from_secs(1));
     assert_eq!(waits(&cluster, 1), Some(Reason::ReplicasDiffer));

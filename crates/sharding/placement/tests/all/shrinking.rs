@@ -49,7 +49,8 @@ fn a_range_with_a_voter_too_many_keeps_the_zone_of_a_node_that_leaves() {
 #[test]
 fn a_range_with_a_voter_too_many_loses_that_of_a_drained_node_at_once_if_any_is_silent() {
     for silent in [2, 4] {
-        let silence = |all: &mut Cluster| all.node_mut(silent).silent_for = Duration::from_secs(30);
+        let silence =
+            |all: &mut Cluster| all.node_mut(silent).unreachable_for = Duration::from_secs(30);
         assert_eq!(steps_of_a_drain("b", silence)[0], [1, 3, 4], "node {silent}");
     }
 }
@@ -58,8 +59,9 @@ fn a_range_with_a_voter_too_many_loses_that_of_a_drained_node_at_once_if_any_is_
 fn a_drain_does_not_replace_another_replica_that_is_in_doubt() {
     let doubt = |cluster: &mut Cluster| {
         let range = cluster.range_mut(1);
-        let third = range.copy.members.iter().find(|(_, node)| node.0 == 3).map(|(id, _)| *id);
-        (range.wrong, range.is_doubtful) = (third.into_iter().collect(), true);
+        let third =
+            range.membership.members.iter().find(|(_, node)| node.0 == 3).map(|(id, _)| *id);
+        (range.wrong, range.has_unresolved_divergence) = (third.into_iter().collect(), true);
     };
     assert_eq!(steps_of_a_drain("c", doubt), [[1, 3, 4, 5]], "only the drained one goes");
 }
@@ -82,7 +84,7 @@ proptest! {
         prop_assert_eq!(answer.is_ok(), is_empty, "{:?}: {:?}", answer, plan.waiting);
         let waiting: BTreeSet<_> = plan.waiting.keys().collect();
         let stuck = cluster.view.ranges.iter();
-        let stuck = stuck.filter(|(_, r)| r.copy.members.values().any(|n| *n == leaving));
+        let stuck = stuck.filter(|(_, r)| r.membership.members.values().any(|n| *n == leaving));
         for (id, _) in stuck {
             prop_assert!(waiting.contains(id), "{} has no reason", id);
         }

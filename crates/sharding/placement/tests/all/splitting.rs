@@ -70,14 +70,14 @@ impl World {
         let child = RangeId(self.cluster.view.ranges.keys().last().unwrap().0 + 1);
         let parent = self.cluster.range(id.0);
         let (nodes, bytes): (Vec<_>, _) =
-            (parent.copy.members.values().copied().collect(), parent.bytes.unwrap());
+            (parent.membership.members.values().copied().collect(), parent.bytes.unwrap());
         self.cluster.found(child, &nodes, 3, 0);
         let (lower, upper) = self.keyspace.ranges[&id].span.halves().unwrap();
         let upper_bytes = bytes * upper_milli / 1_000;
         for (id, span, bytes) in [(id, lower, bytes - upper_bytes), (child, upper, upper_bytes)] {
             let range = self.cluster.range_mut(id.0);
             (range.bytes, range.is_splitting, range.has_split) = (Some(bytes), false, true);
-            range.foreign = range.copy.members.keys().copied().collect();
+            range.foreign = range.membership.members.keys().copied().collect();
             self.keyspace.ranges.insert(id, candidate(span, bytes));
         }
     }
@@ -90,7 +90,7 @@ impl World {
     fn fullness(&self) -> Vec<u64> {
         let mut held: BTreeMap<_, _> = self.cluster.view.nodes.keys().map(|id| (*id, 0)).collect();
         for range in self.cluster.view.ranges.values() {
-            for node in range.copy.members.values() {
+            for node in range.membership.members.values() {
                 *held.get_mut(node).unwrap() += range.bytes.unwrap();
             }
         }
@@ -205,7 +205,7 @@ fn automatic_splits_wait_for_their_round_and_for_the_rewrite() {
     assert_eq!(world.plan(), SplitPlan::default());
     world.rewrite();
     assert_eq!(world.plan().splits.len(), 2);
-    world.keyspace.is_resting = true;
+    world.keyspace.had_recent_round = true;
     assert_eq!(world.plan(), SplitPlan::default());
     world.first().is_requested = true;
     assert_eq!(world.plan().splits, [(FIRST, SplitCause::Manual)]);
@@ -229,7 +229,7 @@ fn obstacle_to_repair(change: impl FnOnce(&mut Cluster)) -> Option<Reason> {
     let mut world = World::new(Splits::Manual, GIB);
     world.join(4);
     change(&mut world.cluster);
-    world.cluster.node_mut(2).silent_for = world.cluster.view.dead_after;
+    world.cluster.node_mut(2).unreachable_for = world.cluster.view.dead_after;
     let plan = plan_moves(&world.cluster.view);
     let moves = plan.decisions.iter().any(|one| matches!(one, Decision::Move { range: FIRST, .. }));
     (!moves).then(|| plan.waiting[&FIRST])
@@ -262,7 +262,7 @@ fn move_needs_disk_space_for_the_foreign_records_in_its_snapshot() {
             cluster.node_mut(4).room_bytes = 2 * GIB;
         })
     };
-    assert_eq!([0, GIB].map(obstacle), [None, Some(Reason::NoRoomAnywhere)]);
+    assert_eq!([0, GIB].map(obstacle), [None, Some(Reason::NoSpaceAnywhere)]);
 }
 
 #[test]
@@ -364,7 +364,10 @@ fn split_waits_until_its_range_is_healthy_and_calm() {
     };
     let second = SplitWait::Behind(NodeId(2));
     assert_eq!(wait(|world| world.report().behind = vec![NodeId(2)]), second);
-    assert_eq!(wait(|world| world.cluster.node_mut(2).silent_for = Duration::from_secs(1)), second);
+    assert_eq!(
+        wait(|world| world.cluster.node_mut(2).unreachable_for = Duration::from_secs(1)),
+        second
+    );
     assert_eq!(wait(|world| world.report().loose_attachments = 3), SplitWait::LooseAttachments(3));
     assert_eq!(wait(|world| world.first().is_divergent = true), SplitWait::ReplicasDiffer);
     assert_eq!(wait(|world| world.first().report = None), SplitWait::NoReport);
@@ -443,7 +446,7 @@ fn only_repairs_and_drains_overtake_a_split_or_its_rewrite() {
     let mut drained = world.clone();
     drained.cluster.node_mut(2).weight_milli = 0;
     assert_eq!(causes(&drained), Some(Cause::Drain));
-    world.cluster.node_mut(2).silent_for = DEAD_AFTER_DEFAULT;
+    world.cluster.node_mut(2).unreachable_for = DEAD_AFTER_DEFAULT;
     assert_eq!(causes(&world), Some(Cause::Lost));
 }
 
@@ -467,7 +470,7 @@ fn step(change: impl FnOnce(&mut Parent)) -> ParentStep {
 #[test]
 fn split_is_proposed_only_when_every_node_has_its_child() {
     assert_eq!(step(|_| ()), ParentStep::Propose);
-    assert_eq!(step(|parent| parent.may_split = false), ParentStep::Rest);
+    assert_eq!(step(|parent| parent.may_split = false), ParentStep::Idle);
     let third = || [NodeId(3)].into();
     assert_eq!(step(|parent| parent.unconfirmed = third()), ParentStep::Create(third()));
     let lost = step(|parent| (parent.unconfirmed, parent.failing_for) = (third(), FENCE_AFTER));
@@ -484,9 +487,9 @@ fn split_is_void_only_after_a_newer_membership_is_applied_at_the_old_epoch() {
         })
     };
     assert_eq!(at(9, 9, 3), ParentStep::Void);
-    assert_eq!(at(7, 9, 3), ParentStep::Rest, "the entry may be lost");
-    assert_eq!(at(9, 9, 4), ParentStep::Rest, "the split came first");
-    assert_eq!(at(5, 5, 3), ParentStep::Rest, "this leader is behind");
+    assert_eq!(at(7, 9, 3), ParentStep::Idle, "the entry may be lost");
+    assert_eq!(at(9, 9, 4), ParentStep::Idle, "the split came first");
+    assert_eq!(at(5, 5, 3), ParentStep::Idle, "this leader is behind");
 }
 
 #[test]

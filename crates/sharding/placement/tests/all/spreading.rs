@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use holdfast_model::{KeyspaceId, NodeId, RangeId};
-use holdfast_placement::{Drift, Node, NodeState, Traffic};
+use holdfast_placement::{Node, NodeState, Traffic, TrafficChangeDetector};
 use holdfast_ring::{Placement, leaders_by_keyspace};
 use proptest::prelude::*;
 
@@ -59,7 +59,7 @@ fn leaders(cluster: &Cluster, traffic: &Traffic) -> Leaders {
     let ranges = cluster.view.ranges.iter();
     let keyspaces = ranges.filter_map(|(id, range)| Some((*id, range.keyspace?))).collect();
     let mut leaders = leaders_by_keyspace(&placement, &keyspaces, &healthy);
-    traffic.relieve(&mut leaders, &placement, &healthy);
+    traffic.balance_leaders(&mut leaders, &placement, &healthy);
     leaders
 }
 
@@ -156,7 +156,7 @@ fn leaders_of_equal_ranges_leave_a_shared_reactor_although_the_nodes_are_even() 
     cluster.create(6, 2);
     let (placement, healthy) = placement(&cluster);
     let mut leaders: Leaders = (1..=6).map(|id| (RangeId(id), NodeId(1 + id % 2))).collect();
-    traffic((1..=6).map(|id| (id, 10_000))).relieve(&mut leaders, &placement, &healthy);
+    traffic((1..=6).map(|id| (id, 10_000))).balance_leaders(&mut leaders, &placement, &healthy);
     let reactors: BTreeSet<_> = leaders.iter().map(|(range, node)| (node, range.0 % 2)).collect();
     assert_eq!(reactors.len(), 4, "{leaders:?}");
 }
@@ -164,7 +164,7 @@ fn leaders_of_equal_ranges_leave_a_shared_reactor_although_the_nodes_are_even() 
 #[test]
 fn only_a_lasting_change_of_load_is_recorded() {
     let leaders = [(RangeId(1), NodeId(1))].into();
-    let mut drift = Drift::default();
+    let mut drift = TrafficChangeDetector::default();
     let mut is_due = |(second, rate)| {
         let now = Duration::from_secs(second);
         drift.observe(&traffic([(1, 5_000)]), &traffic([(1, rate)]), &leaders, now)
@@ -197,13 +197,13 @@ proptest! {
         let leaders = leaders(&cluster, &recorded);
         let (placement, healthy) = placement(&cluster);
         let mut again = leaders.clone();
-        recorded.relieve(&mut again, &placement, &healthy);
+        recorded.balance_leaders(&mut again, &placement, &healthy);
         prop_assert_eq!(&again, &leaders);
         for (id, range) in &mut cluster.view.ranges {
             range.leader = Some(leaders[id]);
         }
         prop_assert_eq!(cluster.decide().decisions, []);
-        let mut drift = Drift::default();
+        let mut drift = TrafficChangeDetector::default();
         for now in (0..20).map(|round| Duration::from_secs(100 * round)) {
             prop_assert!(!drift.observe(&recorded, &measure(), &leaders, now));
         }

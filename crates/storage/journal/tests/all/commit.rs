@@ -263,7 +263,9 @@ fn held_appends_wake_the_writer_once_at_their_release() {
     let (mut rig, groups, wakes) = busy();
     let done = Arc::new(AtomicUsize::new(0));
     for g in groups {
-        rig.journal.append_held(g, &entries(1, 1..2, 9), &mut Some(counting(&done))).unwrap();
+        rig.journal
+            .append_deferring_wake(g, &entries(1, 1..2, 9), &mut Some(counting(&done)))
+            .unwrap();
         rig.journal.save_committed(g, at(1, 1)).unwrap();
     }
     assert_eq!(wakes.load(Ordering::SeqCst), 0);
@@ -279,9 +281,9 @@ fn a_held_append_that_is_refused_leaves_its_callback_for_the_retry() {
     let (mut rig, [g, _], _) = busy();
     let calls = Arc::new(AtomicUsize::new(0));
     let mut done = Some(counting(&calls));
-    let refused = rig.journal.append_held(g, &entries(1, 1..10_000, 900), &mut done);
+    let refused = rig.journal.append_deferring_wake(g, &entries(1, 1..10_000, 900), &mut done);
     assert!(matches!(refused, Err(holdfast_journal::Error::Full { .. })), "{refused:?}");
-    rig.journal.append_held(g, &entries(1, 1..2, 900), &mut done).unwrap();
+    rig.journal.append_deferring_wake(g, &entries(1, 1..2, 900), &mut done).unwrap();
     assert!(done.is_none());
     rig.writer.step().unwrap();
     assert_eq!(calls.load(Ordering::SeqCst), 1);
@@ -290,10 +292,10 @@ fn a_held_append_that_is_refused_leaves_its_callback_for_the_retry() {
 #[test]
 fn a_vote_does_not_wait_for_the_release_of_held_appends() {
     let (rig, [one, other], wakes) = busy();
-    rig.journal.append_held(one, &entries(1, 1..2, 9), &mut Some(ignore())).unwrap();
+    rig.journal.append_deferring_wake(one, &entries(1, 1..2, 9), &mut Some(ignore())).unwrap();
     rig.journal.save_vote(other, Bytes::from("vote"), ignore()).unwrap();
     assert_eq!(wakes.load(Ordering::SeqCst), 1);
-    rig.journal.append_held(one, &entries(1, 2..3, 9), &mut Some(ignore())).unwrap();
+    rig.journal.append_deferring_wake(one, &entries(1, 2..3, 9), &mut Some(ignore())).unwrap();
     rig.journal.release();
     assert_eq!(wakes.load(Ordering::SeqCst), 1, "it is awake already");
 }
@@ -304,12 +306,12 @@ fn a_held_append_that_is_never_released_is_written() {
     let done = Arc::new(AtomicUsize::new(0));
     let idle = rig.writer.step().unwrap();
     assert!(matches!(idle, Step::Idle { next: Some(_) }), "it will look by itself");
-    rig.journal.append_held(g, &entries(1, 1..2, 9), &mut Some(counting(&done))).unwrap();
+    rig.journal.append_deferring_wake(g, &entries(1, 1..2, 9), &mut Some(counting(&done))).unwrap();
     rig.writer.step().unwrap();
     assert_eq!((done.load(Ordering::SeqCst), wakes.load(Ordering::SeqCst)), (1, 0));
     rig.rest();
     assert_eq!(rig.writer.step().unwrap(), Step::Idle { next: None });
-    rig.journal.append_held(g, &entries(1, 2..3, 9), &mut Some(ignore())).unwrap();
+    rig.journal.append_deferring_wake(g, &entries(1, 2..3, 9), &mut Some(ignore())).unwrap();
     assert_eq!(wakes.load(Ordering::SeqCst), 1, "nothing else would have it written");
 }
 

@@ -344,7 +344,7 @@ fn the_last_batch_of_a_burst_is_covered_by_a_mark_on_another_block() {
     assert_eq!(mark.kind, BatchKind::Mark);
     assert_eq!(mark.tails.len(), 3);
     let covered = batches.iter().rfind(|batch| batch.kind == BatchKind::Records).unwrap();
-    assert!(mark.claim > covered.number);
+    assert!(mark.durable_below > covered.number);
     assert_ne!(mark.offset / 4096, (covered.offset + covered.bytes - 1) / 4096);
     let image = rig.disk.crash(100, 0);
     image.mark_bad(&path, offsets[2] / 4096 * 4096, 4096).unwrap();

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use holdfast_env::sim::{SimClock, SimDisk, SimEntropy, SimTime};
 use holdfast_env::{Clock, Disk, Entropy};
 use holdfast_journal::{
-    Done, Entry, GroupId, Journal, JournalOptions, LogPosition, Recovery, Step, Writer,
+    DurableCallback, Entry, GroupId, Journal, JournalOptions, LogPosition, Recovery, Step, Writer,
 };
 use holdfast_model::{RangeId, ReplicaId};
 
@@ -44,12 +44,12 @@ pub fn entries(term: u64, range: std::ops::Range<u64>, bytes: usize) -> Vec<Entr
     range.map(|index| entry(term, index, &vec![index as u8; bytes])).collect()
 }
 
-pub fn ignore() -> Done {
+pub fn ignore() -> DurableCallback {
     Box::new(|_| {})
 }
 
 /// A callback that counts how often it was called with `Ok`.
-pub fn counting(count: &Arc<AtomicUsize>) -> Done {
+pub fn counting(count: &Arc<AtomicUsize>) -> DurableCallback {
     let count = Arc::clone(count);
     Box::new(move |result| {
         result.unwrap();

@@ -367,14 +367,14 @@ fn votes_go_on_for_ever_on_a_disk_that_is_full_far_below_the_limit() {
 
 #[test]
 fn votes_go_on_for_ever_on_a_full_disk_that_copies_on_write_if_it_has_a_ballast() {
-    let disk = Arc::new(SimDisk::copying());
+    let disk = Arc::new(SimDisk::copy_on_write());
     let entropy = Arc::new(SimEntropy::new(1));
     // Its parts are smaller than a segment.
     let ballast = Ballast::new(disk.clone(), entropy, Path::new("/"), 256 * 1024, |_| {});
     (0..16).for_each(|_| ballast.keep_reserve(u64::MAX).unwrap());
     vote_for_ever(Rig::open_through(Arc::new(ballast), disk, roomy()).unwrap());
 
-    let mut rig = Rig::open(Arc::new(SimDisk::copying()), roomy()).unwrap();
+    let mut rig = Rig::open(Arc::new(SimDisk::copy_on_write()), roomy()).unwrap();
     let voter = rig.create(1);
     rig.rest();
     leave_nothing(&rig.disk);
@@ -389,5 +389,5 @@ fn probe_does_not_wait_for_spare_files_to_be_filled() {
     rig.journal.probe();
     rig.writer.step().unwrap();
     assert!(!rig.journal.is_probing());
-    assert_eq!(rig.writer.step().unwrap(), Step::Tended, "the spares are still being filled");
+    assert_eq!(rig.writer.step().unwrap(), Step::Maintained, "the spares are still being filled");
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_env::Entropy;
 use holdfast_env::sim::SimEntropy;
-use holdfast_journal::{Done, Entry, Error, GroupId, Journal, LogPosition};
+use holdfast_journal::{DurableCallback, Entry, Error, GroupId, Journal, LogPosition};
 
 use crate::rig::{Rig, at, group};
 
@@ -63,7 +63,7 @@ impl World {
     }
 
     /// Returns the callback of the next `changes`.
-    fn done(&self, changes: usize) -> Done {
+    fn done(&self, changes: usize) -> DurableCallback {
         let acknowledged = Arc::clone(&self.acknowledged);
         let change = self.history.len() + changes - 1;
         Box::new(move |result| {

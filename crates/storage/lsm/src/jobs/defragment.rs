@@ -86,7 +86,7 @@ impl Defragmentation {
             Some(Ok(files)) if self.deletion_queue.has_deleted(*files) => DefragmentState::Done,
             Some(Err(failure)) => failure.clone(),
             _ if self.generation.is_invalidated() => {
-                DefragmentState::Failed(Error::Void.to_string())
+                DefragmentState::Failed(Error::Invalidated.to_string())
             }
             _ => DefragmentState::Running,
         }

@@ -48,7 +48,7 @@ use crate::deletion_queue::Obsolete;
 use crate::early::is_level0_due;
 use crate::error::{Error, Result};
 use crate::generation::{Generation, SchedulerState};
-use crate::gradual_deletion::{Remains, SPLIT_REWRITE_STEP_BYTES};
+use crate::gradual_deletion::{GradualDeletion, SPLIT_REWRITE_STEP_BYTES};
 pub(crate) use crate::jobs::disk_space::SpaceLimit;
 use crate::jobs::pick::{LOW_SPACE_DIVISOR, pick};
 pub(crate) use crate::jobs::subcompaction::Compaction;
@@ -408,7 +408,7 @@ impl Job {
                 return error;
             }
             holdfast_env::sometimes!(JOB_VOID);
-            Error::Void
+            Error::Invalidated
         })
     }
 
@@ -433,7 +433,7 @@ fn truncate_gradually(tree: &Tree, items: &[Obsolete]) -> Result<()> {
     let start = split_rewrites.start();
     for item in items {
         let Obsolete::File(path) = item else { continue };
-        let mut gradual_deletion = Remains::of_file(context.disk.clone(), path.clone());
+        let mut gradual_deletion = GradualDeletion::of_file(context.disk.clone(), path.clone());
         while !context.is_destroyed() {
             match gradual_deletion.shrink() {
                 Ok(true) => split_rewrites

@@ -398,9 +398,9 @@ impl<'a> Output<'a> {
         let path = self.generation.blob_path(number);
         self.files.paths.push(path.clone());
         let disk = self.tree.context.disk.as_ref();
-        let birth = self.tree.entropy.u128();
+        let unique_id = self.tree.entropy.u128();
         let epoch = self.settings.span_epoch;
-        BlobWriter::create(disk, &path, number, birth, epoch, self.compression, self.throttle())
+        BlobWriter::create(disk, &path, number, unique_id, epoch, self.compression, self.throttle())
     }
 
     fn finish_blob(&mut self) -> Result<()> {
@@ -424,9 +424,9 @@ impl<'a> Output<'a> {
             compression: self.compression,
             has_sums: self.below.is_some(),
         };
-        let birth = self.tree.entropy.u128();
+        let unique_id = self.tree.entropy.u128();
         let disk = self.tree.context.disk.as_ref();
-        TableWriter::create(disk, &path, number, birth, options, self.throttle())
+        TableWriter::create(disk, &path, number, unique_id, options, self.throttle())
     }
 
     /// Applies the rate limit of rewrites after a split, as a part of the rewrite begun at `start`.

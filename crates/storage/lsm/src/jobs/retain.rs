@@ -124,7 +124,7 @@ mod tests {
     #[test]
     fn internal_keys_outside_the_span_go_only_after_a_split() {
         for epoch in [1, 2] {
-            let owns: crate::span::Owns = Arc::new(|_, key| key < &b"m"[..]);
+            let owns: crate::span::OwnsKeyFn = Arc::new(|_, key| key < &b"m"[..]);
             let since = holdfast_model::LogIndex(1);
             let span = SpanFilter { epoch, since, owns, earlier: None };
             let mut retain = RetentionFilter::new(0, Some(Arc::new(span)));

@@ -160,7 +160,7 @@ impl Edit {
 fn put_file(out: &mut Vec<u8>, file: &FileDescriptor) {
     out.put_u64(file.number);
     out.put_u64(file.bytes);
-    out.put_u128(file.birth);
+    out.put_u128(file.unique_id);
     out.put_u64(file.checksum);
 }
 
@@ -168,7 +168,7 @@ fn take_file(decoder: &mut Decoder<'_>) -> Option<FileDescriptor> {
     Some(FileDescriptor {
         number: decoder.u64()?,
         bytes: decoder.u64()?,
-        birth: decoder.u128()?,
+        unique_id: decoder.u128()?,
         checksum: decoder.u64()?,
     })
 }

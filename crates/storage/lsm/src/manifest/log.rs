@@ -44,7 +44,7 @@ const RESERVE_BYTES: u64 = 64 << 10;
 pub(crate) struct ManifestLog {
     file: Arc<dyn File>,
     path: PathBuf,
-    birth: UniqueId,
+    unique_id: UniqueId,
     /// Offset after the last record.
     end: u64,
     /// Length of the file, including preallocated space.
@@ -62,8 +62,8 @@ impl ManifestLog {
         path: &Path,
         base: &Edit,
     ) -> Result<Self> {
-        let birth = entropy.u128();
-        let content = encode_manifest(base, birth);
+        let unique_id = entropy.u128();
+        let content = encode_manifest(base, unique_id);
         let temporary = path.with_extension("tmp");
         let failed = |action| {
             let path = temporary.clone();
@@ -85,7 +85,7 @@ impl ManifestLog {
             .and_then(|()| disk.sync_dir(directory))
             .map_err(|e| Error::fatal_io("replace", path, e))?;
         let path = path.to_path_buf();
-        Ok(Self { file, path, birth, end, reserved, base_bytes: end, is_poisoned: false })
+        Ok(Self { file, path, unique_id, end, reserved, base_bytes: end, is_poisoned: false })
     }
 
     /// Opens the manifest at `path` for appending after its last good record. `bytes` is its
@@ -112,7 +112,7 @@ impl ManifestLog {
         Ok(Self {
             file,
             path: path.to_path_buf(),
-            birth: read.birth,
+            unique_id: read.unique_id,
             end: read.end,
             reserved: read.end,
             base_bytes: read.base_end,
@@ -130,7 +130,7 @@ impl ManifestLog {
         if self.is_poisoned {
             return Err(Error::Poisoned);
         }
-        let record = encode_record(&edit.encode(), self.birth, self.end);
+        let record = encode_record(&edit.encode(), self.unique_id, self.end);
         let end = self.end + record.len() as u64;
         if end > self.reserved {
             let reserved = end.next_multiple_of(RESERVE_BYTES);
@@ -160,26 +160,26 @@ impl ManifestLog {
 }
 
 /// Encodes a manifest that holds only `base`.
-pub(crate) fn encode_manifest(base: &Edit, birth: UniqueId) -> Vec<u8> {
+pub(crate) fn encode_manifest(base: &Edit, unique_id: UniqueId) -> Vec<u8> {
     assert!(base.is_base && base.removed.is_empty(), "a manifest begins with a base");
     let mut out = Vec::new();
     out.extend_from_slice(MAGIC);
     out.put_u32(VERSION);
     out.put_u32(0);
-    out.put_u128(birth);
-    let record = encode_record(&base.encode(), birth, HEADER_BYTES as u64);
+    out.put_u128(unique_id);
+    let record = encode_record(&base.encode(), unique_id, HEADER_BYTES as u64);
     out.extend_from_slice(&record);
     out
 }
 
-fn encode_record(payload: &[u8], birth: UniqueId, offset: u64) -> Vec<u8> {
+fn encode_record(payload: &[u8], unique_id: UniqueId, offset: u64) -> Vec<u8> {
     let mut covered = Vec::with_capacity(4 + payload.len());
     covered.put_u32(u32::try_from(payload.len()).expect("an edit is below 4 GiB"));
     covered.extend_from_slice(payload);
     let mut out = Vec::with_capacity(RECORD_HEADER_BYTES + payload.len());
     out.put_u32(MARKER);
     out.put_u32(u32::try_from(payload.len()).expect("an edit is below 4 GiB"));
-    out.put_u64(checksum::at(birth, offset, &covered));
+    out.put_u64(checksum::at(unique_id, offset, &covered));
     out.extend_from_slice(payload);
     out
 }
@@ -189,7 +189,7 @@ fn encode_record(payload: &[u8], birth: UniqueId, offset: u64) -> Vec<u8> {
 pub(crate) struct ReadManifest {
     /// The base with all edits applied.
     pub(crate) base: Edit,
-    birth: UniqueId,
+    unique_id: UniqueId,
     /// The end of the last good record.
     end: u64,
     /// The end of the first record.
@@ -203,10 +203,10 @@ pub(crate) fn read_manifest(bytes: &[u8], path: &Path) -> Result<ReadManifest> {
     if bytes.len() as u64 > MANIFEST_BYTES_MAX {
         return Err(Error::corrupt(path, 0, "manifest is too long"));
     }
-    let birth = decode_header(bytes).map_err(|what| {
+    let unique_id = decode_header(bytes).map_err(|what| {
         newer_format_error(path, bytes).unwrap_or_else(|| Error::corrupt(path, 0, what))
     })?;
-    let first = record_at(bytes, HEADER_BYTES, birth)
+    let first = record_at(bytes, HEADER_BYTES, unique_id)
         .and_then(|(payload, end)| Some((Edit::decode(payload)?, end)))
         .filter(|(edit, _)| {
             edit.is_base && edit.removed.is_empty() && edit.removed_blobs.is_empty()
@@ -215,14 +215,14 @@ pub(crate) fn read_manifest(bytes: &[u8], path: &Path) -> Result<ReadManifest> {
         return Err(Error::corrupt(path, HEADER_BYTES as u64, "manifest has no base"));
     };
     let mut end = base_end;
-    while let Some((payload, next)) = record_at(bytes, end, birth) {
+    while let Some((payload, next)) = record_at(bytes, end, unique_id) {
         let edit = Edit::decode(payload).filter(|e| !e.is_base);
         if !edit.is_some_and(|edit| base.apply(&edit)) {
             return Err(Error::corrupt(path, end as u64, "manifest is inconsistent"));
         }
         end = next;
     }
-    if has_record_after(bytes, end, birth) {
+    if has_record_after(bytes, end, unique_id) {
         return Err(Error::corrupt(
             path,
             end as u64,
@@ -230,15 +230,15 @@ pub(crate) fn read_manifest(bytes: &[u8], path: &Path) -> Result<ReadManifest> {
         ));
     }
     let is_torn = bytes.get(end..).unwrap_or_default().iter().any(|b| *b != 0);
-    Ok(ReadManifest { base, birth, end: end as u64, base_end: base_end as u64, is_torn })
+    Ok(ReadManifest { base, unique_id, end: end as u64, base_end: base_end as u64, is_torn })
 }
 
 /// Returns the good records from the first one on, each with offset and length, for inspection.
 pub(crate) fn edits_of(bytes: &[u8]) -> Vec<(u64, u64, Edit)> {
     let mut edits = Vec::new();
-    let Ok(birth) = decode_header(bytes) else { return edits };
+    let Ok(unique_id) = decode_header(bytes) else { return edits };
     let mut at = HEADER_BYTES;
-    while let Some((payload, next)) = record_at(bytes, at, birth) {
+    while let Some((payload, next)) = record_at(bytes, at, unique_id) {
         let Some(edit) = Edit::decode(payload) else { break };
         edits.push((at as u64, (next - at) as u64, edit));
         at = next;
@@ -270,7 +270,7 @@ fn decode_header(bytes: &[u8]) -> std::result::Result<UniqueId, &'static str> {
 }
 
 /// Returns the payload of the good record at `offset`, and the offset of the next one.
-fn record_at(bytes: &[u8], offset: usize, birth: UniqueId) -> Option<(&[u8], usize)> {
+fn record_at(bytes: &[u8], offset: usize, unique_id: UniqueId) -> Option<(&[u8], usize)> {
     let mut decoder = Decoder::new(bytes.get(offset..)?);
     if decoder.u32()? != MARKER {
         return None;
@@ -281,18 +281,18 @@ fn record_at(bytes: &[u8], offset: usize, birth: UniqueId) -> Option<(&[u8], usi
     let mut covered = Vec::with_capacity(4 + payload.len());
     covered.put_u32(length);
     covered.extend_from_slice(payload);
-    (checksum == checksum::at(birth, offset as u64, &covered))
+    (checksum == checksum::at(unique_id, offset as u64, &covered))
         .then_some((payload, offset + RECORD_HEADER_BYTES + payload.len()))
 }
 
 /// Whether any good record begins after `offset`.
-fn has_record_after(bytes: &[u8], offset: usize, birth: UniqueId) -> bool {
+fn has_record_after(bytes: &[u8], offset: usize, unique_id: UniqueId) -> bool {
     let marker = MARKER.to_le_bytes();
     let rest = bytes.get(offset + 1..).unwrap_or_default();
     rest.windows(marker.len())
         .enumerate()
         .filter(|(_, window)| *window == marker)
-        .any(|(i, _)| record_at(bytes, offset + 1 + i, birth).is_some())
+        .any(|(i, _)| record_at(bytes, offset + 1 + i, unique_id).is_some())
 }
 
 #[cfg(test)]

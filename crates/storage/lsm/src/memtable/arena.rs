@@ -163,7 +163,7 @@ impl ChunkPool {
     }
 
     /// Frees the memory that no memtable has needed since the last call.
-    pub(crate) fn free_unwanted(&self) {
+    pub(crate) fn trim_memory_pool(&self) {
         let mut pooled = self.pooled.lock();
         let chunks = pooled.chunks_min;
         let tables = pooled.tables_min;
@@ -285,18 +285,18 @@ mod tests {
         drop(filled(&pool, 16 << 20));
         pool.recycle_table(Chunk::zeroed(1 << 20));
         let pooled = pool.bytes();
-        pool.free_unwanted();
+        pool.trim_memory_pool();
         assert_eq!(pool.bytes(), pooled, "it has just come");
         drop(filled(&pool, 6 << 20));
-        pool.free_unwanted();
+        pool.trim_memory_pool();
         let left = pool.bytes();
         assert!((4 << 20..=6 << 20).contains(&left), "{left} bytes were wanted");
         let table = pool.take_table(1 << 20);
         assert_eq!(pool.bytes(), left, "the table is gone");
         pool.recycle_table(table);
-        pool.free_unwanted();
+        pool.trim_memory_pool();
         assert_eq!(pool.bytes(), 1 << 20, "only the table was wanted");
-        pool.free_unwanted();
+        pool.trim_memory_pool();
         assert_eq!(pool.bytes(), 0);
     }
 

@@ -95,7 +95,7 @@ impl ReadProgress {
     #[inline]
     fn add(&mut self, records: usize) -> Result<()> {
         self.records += records;
-        let is_due = self.records % Scan::RECORDS_UNASKED_MAX < records;
+        let is_due = self.records % Scan::RECORDS_PER_CANCEL_CHECK < records;
         match &self.is_wanted {
             Some(is_wanted) if is_due && !is_wanted() => Err(Error::Canceled),
             _ => Ok(()),
@@ -128,7 +128,7 @@ pub struct Scan {
 
 impl Scan {
     /// Records read between two checks whether the result is still wanted.
-    pub const RECORDS_UNASKED_MAX: usize = 1_024;
+    pub const RECORDS_PER_CANCEL_CHECK: usize = 1_024;
 
     /// Creates a scan of `sources`, which are the streams of `state`, newest first.
     pub(crate) fn new(

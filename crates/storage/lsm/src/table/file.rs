@@ -60,7 +60,11 @@ impl FileContext {
             });
         }
         let file = opened.map_err(|error| {
-            if self.is_destroyed() { Error::Void } else { missing_is_corrupt(error, path, "open") }
+            if self.is_destroyed() {
+                Error::Invalidated
+            } else {
+                missing_is_corrupt(error, path, "open")
+            }
         })?;
         // The wrapper distinguishes a bad sector from a failed disk when a read fails.
         Ok(Arc::new(SectorProbingFile { file, disk: self.disk.clone(), path: path.to_path_buf() }))
@@ -70,7 +74,7 @@ impl FileContext {
     /// [`Error::Invalidated`]: the files are then truncated, which looks like damage.
     pub(crate) fn check_destroyed<T>(&self, read: Result<T>) -> Result<T> {
         match read {
-            Err(_) if self.is_destroyed() => Err(Error::Void),
+            Err(_) if self.is_destroyed() => Err(Error::Invalidated),
             read => read,
         }
     }

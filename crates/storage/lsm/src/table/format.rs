@@ -77,7 +77,7 @@ pub(crate) struct Footer {
     pub(crate) tombstones: BlockHandle,
     pub(crate) properties: BlockHandle,
     pub(crate) file_bytes: u64,
-    pub(crate) birth: UniqueId,
+    pub(crate) unique_id: UniqueId,
     /// The oldest version of the format that has everything the table uses.
     pub(crate) version: u32,
 }
@@ -89,11 +89,11 @@ impl Footer {
         self.tombstones.encode(&mut out);
         self.properties.encode(&mut out);
         out.put_u64(self.file_bytes);
-        out.put_u128(self.birth);
+        out.put_u128(self.unique_id);
         out.put_u32(self.version);
         out.put_u32(0);
         let offset = self.file_bytes - FOOTER_BYTES as u64;
-        out.put_u64(checksum::at(self.birth, offset, &out));
+        out.put_u64(checksum::at(self.unique_id, offset, &out));
         out.extend_from_slice(MAGIC);
         out
     }
@@ -118,13 +118,13 @@ impl Footer {
     pub(crate) fn decode(
         bytes: &[u8],
         file_bytes: u64,
-        birth: UniqueId,
+        unique_id: UniqueId,
     ) -> Result<Self, &'static str> {
         let covered = bytes.get(..COVERED_BYTES).ok_or("footer is truncated")?;
         if bytes.get(COVERED_BYTES + 8..) != Some(MAGIC) {
             return Err("footer has a wrong magic number");
         }
-        let footer = Self::fields(bytes, birth, covered, file_bytes)?;
+        let footer = Self::fields(bytes, unique_id, covered, file_bytes)?;
         let mut end = 0;
         let optional = Some(footer.tombstones).filter(|handle| handle.bytes > 0);
         for handle in
@@ -143,7 +143,7 @@ impl Footer {
 
     fn fields(
         bytes: &[u8],
-        birth: UniqueId,
+        unique_id: UniqueId,
         covered: &[u8],
         file_bytes: u64,
     ) -> Result<Self, &'static str> {
@@ -153,17 +153,19 @@ impl Footer {
             let tombstones = BlockHandle::decode(&mut decoder)?;
             let properties = BlockHandle::decode(&mut decoder)?;
             let file_bytes = decoder.u64()?;
-            let birth = decoder.u128()?;
+            let unique_id = decoder.u128()?;
             let version = decoder.u32()?;
-            let footer = Self { top_index, tombstones, properties, file_bytes, birth, version };
+            let footer = Self { top_index, tombstones, properties, file_bytes, unique_id, version };
             decoder.u32()?;
             Some((footer, decoder.u64()?))
         };
         let (footer, checksum) = read().ok_or("footer is truncated")?;
         let offset = file_bytes.saturating_sub(FOOTER_BYTES as u64);
         match () {
-            () if footer.birth != birth => Err("table is not the one listed in the manifest"),
-            () if checksum != checksum::at(birth, offset, covered) => {
+            () if footer.unique_id != unique_id => {
+                Err("table is not the one listed in the manifest")
+            }
+            () if checksum != checksum::at(unique_id, offset, covered) => {
                 Err("footer checksum mismatch")
             }
             () if !(1..=VERSION).contains(&footer.version) => Err("table has an unknown version"),
@@ -177,7 +179,7 @@ impl Footer {
 pub(crate) fn store_block(
     content: &[u8],
     compression: Compression,
-    birth: UniqueId,
+    unique_id: UniqueId,
     offset: u64,
     out: &mut Vec<u8>,
 ) -> BlockHandle {
@@ -200,7 +202,7 @@ pub(crate) fn store_block(
     }
     out.put_u32(u32::try_from(content.len()).expect("blocks are below 4 GiB"));
     out.put_u32(code);
-    let checksum = checksum::at(birth, offset, &out[start..]);
+    let checksum = checksum::at(unique_id, offset, &out[start..]);
     out.put_u64(checksum);
     let bytes = u32::try_from(out.len() - start).expect("blocks are below 4 GiB");
     BlockHandle { offset, bytes }
@@ -209,13 +211,13 @@ pub(crate) fn store_block(
 /// Verifies a stored block and returns its content, which is in `stored` or in `scratch`.
 pub(crate) fn load_block<'a>(
     stored: &'a [u8],
-    birth: UniqueId,
+    unique_id: UniqueId,
     offset: u64,
     scratch: &'a mut Vec<u8>,
 ) -> Result<&'a [u8], &'static str> {
     let content_bytes = stored.len().checked_sub(TRAILER_BYTES).ok_or("block is truncated")?;
     let (covered, checksum) = stored.split_at(content_bytes + 8);
-    if checksum != checksum::at(birth, offset, covered).to_le_bytes() {
+    if checksum != checksum::at(unique_id, offset, covered).to_le_bytes() {
         return Err("block checksum mismatch");
     }
     let (content, trailer) = covered.split_at(content_bytes);
@@ -253,7 +255,8 @@ mod tests {
         let block = |offset| BlockHandle { offset, bytes: 100 };
         let (top_index, properties, tombstones) = (block(0), block(100), BlockHandle::default());
         let file_bytes = 200 + FOOTER_BYTES as u64;
-        let footer = Footer { top_index, tombstones, properties, file_bytes, birth: 7, version: 1 };
+        let footer =
+            Footer { top_index, tombstones, properties, file_bytes, unique_id: 7, version: 1 };
         let good = footer.encode();
         assert_eq!(Footer::decode(&good, file_bytes, 7), Ok(footer));
         for bit in 0..32 {

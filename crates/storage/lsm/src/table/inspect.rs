@@ -52,7 +52,7 @@ pub(crate) fn inspect(
     let mut walk = Inspector {
         file: file.as_ref(),
         path,
-        descriptor: FileDescriptor { number: 0, bytes, birth: 0, checksum: 0 },
+        descriptor: FileDescriptor { number: 0, bytes, unique_id: 0, checksum: 0 },
         found: InspectedTable { bytes, ..InspectedTable::default() },
         is_wanted: true,
     };
@@ -95,8 +95,8 @@ impl Inspector<'_> {
         self.file
             .read_exact_at(&mut footer, offset)
             .map_err(|e| missing_is_corrupt(e, self.path, "read"))?;
-        self.descriptor.birth = Footer::read_unique_id(&footer).unwrap_or(0);
-        self.found.birth = self.descriptor.birth;
+        self.descriptor.unique_id = Footer::read_unique_id(&footer).unwrap_or(0);
+        self.found.unique_id = self.descriptor.unique_id;
         TableMetadata::load(self.file, self.path, &self.descriptor)
     }
 

@@ -65,7 +65,7 @@ impl TableMetadata {
         let footer_offset = actual - FOOTER_BYTES as u64;
         let mut bytes = [0; FOOTER_BYTES];
         file.read_exact_at(&mut bytes, footer_offset).map_err(|e| Error::io("read", path, e))?;
-        let footer = Footer::decode(&bytes, actual, descriptor.birth).map_err(|what| {
+        let footer = Footer::decode(&bytes, actual, descriptor.unique_id).map_err(|what| {
             let newer = Footer::newer_format_error(path, &bytes, footer_offset);
             newer.unwrap_or_else(|| Error::corrupt(path, footer_offset, what))
         })?;
@@ -112,8 +112,9 @@ impl TableMetadata {
             let from = usize::try_from(handle.offset - start).unwrap_or(usize::MAX);
             let stored = buffer.get(from..from.saturating_add(handle.bytes as usize));
             let stored = stored.unwrap_or_default();
-            let content = load_block(stored, self.descriptor.birth, handle.offset, &mut scratch)
-                .map_err(|what| Error::corrupt(path, handle.offset, what))?;
+            let content =
+                load_block(stored, self.descriptor.unique_id, handle.offset, &mut scratch)
+                    .map_err(|what| Error::corrupt(path, handle.offset, what))?;
             partitions.push(decode_partition(content, path, &self.top_index, partition_number)?);
         }
         Ok(partitions)
@@ -215,7 +216,7 @@ pub(crate) fn read_block<T>(
     with_scratch(handle.bytes as usize, |stored, raw| {
         file.read_exact_at(stored, handle.offset)
             .map_err(|e| missing_is_corrupt(e, path, "read"))?;
-        let content = load_block(stored, descriptor.birth, handle.offset, raw)
+        let content = load_block(stored, descriptor.unique_id, handle.offset, raw)
             .map_err(|what| Error::corrupt(path, handle.offset, what))?;
         Ok(take(content))
     })

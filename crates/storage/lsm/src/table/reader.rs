@@ -761,7 +761,7 @@ impl Table {
         stored: &[u8],
         scratch: &mut Vec<u8>,
     ) -> Result<Block> {
-        let content = load_block(stored, self.descriptor.birth, handle.offset, scratch)
+        let content = load_block(stored, self.descriptor.unique_id, handle.offset, scratch)
             .map_err(|what| Error::corrupt(self.path(), handle.offset, what))?;
         self.decode(content.into(), handle)
     }

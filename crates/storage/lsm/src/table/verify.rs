@@ -23,7 +23,7 @@ pub(crate) struct Verifier {
 
 impl Verifier {
     pub(crate) fn new(descriptor: &FileDescriptor) -> Self {
-        Self { descriptor: *descriptor, hasher: FileChecksum::new(descriptor.birth), offset: 0 }
+        Self { descriptor: *descriptor, hasher: FileChecksum::new(descriptor.unique_id), offset: 0 }
     }
 
     /// Reads up to `bytes` more of the file; returns whether more is left.

@@ -72,7 +72,7 @@ pub(crate) struct FileDescriptor {
     pub(crate) number: u64,
     pub(crate) bytes: u64,
     /// A random id of the file, which seeds its checksums.
-    pub(crate) birth: UniqueId,
+    pub(crate) unique_id: UniqueId,
     /// Checksum of the whole file.
     pub(crate) checksum: u64,
 }
@@ -126,7 +126,7 @@ impl TableWriter {
         disk: &dyn Disk,
         path: &Path,
         number: u64,
-        birth: UniqueId,
+        unique_id: UniqueId,
         options: WriterOptions,
         throttle: Throttle,
     ) -> Result<Self> {
@@ -136,7 +136,7 @@ impl TableWriter {
             shared,
             is_warm: false,
             has_newest: false,
-            file_writer: FileWriter::create(disk, path, number, birth, throttle)?,
+            file_writer: FileWriter::create(disk, path, number, unique_id, throttle)?,
             options,
             block: BlockBuilder::new(options.restart_interval),
             backoff: CompressionBackoff::default(),
@@ -401,14 +401,14 @@ impl TableWriter {
         let top_index = file_writer.append_block(&top_index.encode(), Compression::None);
         let tombstones = append_tombstones(&mut file_writer, self.range_tombstones);
         let properties = file_writer.append_block(&self.properties.encode(), Compression::None);
-        let birth = file_writer.birth();
+        let unique_id = file_writer.unique_id();
         let file_bytes = properties.end() + FOOTER_BYTES as u64;
         let version = match (self.options.has_sums, self.block.has_own_bases()) {
             (true, _) => VERSION_WITH_SUMS,
             (false, true) => 2,
             (false, false) => 1,
         };
-        let footer = Footer { top_index, tombstones, properties, file_bytes, birth, version };
+        let footer = Footer { top_index, tombstones, properties, file_bytes, unique_id, version };
         file_writer.append(&footer.encode());
         assert_eq!(
             file_writer.position(),

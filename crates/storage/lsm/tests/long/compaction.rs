@@ -366,7 +366,7 @@ fn jobs_of_a_replaced_generation_change_nothing() {
     assert_eq!(job.kind(), JobKind::Flush);
     let old = files_of(&source.disk, &source.dir, "MANIFEST");
     let point = source.engine.switch_to(&staged, 0).unwrap();
-    assert!(matches!(job.run(), Err(Error::Void)));
+    assert!(matches!(job.run(), Err(Error::Invalidated)));
     source.model.families.get_mut(&Family::Data).unwrap().remove(&b"lost"[..]);
     source.model.point = point;
     check(&source.engine, &source.model);
@@ -385,7 +385,7 @@ fn tables_of_a_replaced_generation_do_not_move_into_the_next_one() {
     assert_eq!((job.kind(), job.bytes()), (JobKind::Compaction, 0), "nothing is rewritten");
     world.engine.switch_to(&staged, 0).unwrap();
     // A move reads no records, among which other jobs notice that they are invalidated.
-    assert!(matches!(job.run(), Err(Error::Void)));
+    assert!(matches!(job.run(), Err(Error::Invalidated)));
     assert_eq!(world.engine.stats().moves, 0);
     world.check();
     world.work().unwrap();

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use holdfast_env::sim::{Effect, Fault, Operation, SimDisk};
-use holdfast_lsm::{CompactionStyle, Completed, EngineOptions, Error, Family, Staging};
+use holdfast_lsm::{CompactionStyle, EngineOptions, Error, Family, Staging, StagingOutcome};
 
 use crate::harness::{Op, World, check, open_engine, small_options, stage};
 
@@ -146,14 +146,14 @@ fn staging_goes_on_with_files_that_two_snapshots_share_and_names_damaged_ones() 
     let good = staging.read(&shared.name, 0, 32).unwrap();
     staging.write(&shared.name, 0, &[7; 32]).unwrap();
     let staging = match staging.complete().unwrap() {
-        Completed::Damaged(staging, files) => {
+        StagingOutcome::Damaged(staging, files) => {
             assert_eq!(files, std::slice::from_ref(&shared.name));
             staging
         }
-        Completed::Verified(_) => panic!("the damage is not noticed"),
+        StagingOutcome::VerifiedFiles(_) => panic!("the damage is not noticed"),
     };
     staging.write(&shared.name, 0, &good).unwrap();
-    let Completed::Verified(verified) = staging.complete().unwrap() else {
+    let StagingOutcome::VerifiedFiles(verified) = staging.complete().unwrap() else {
         panic!("everything is there");
     };
     receiver.engine.switch_to(&verified, 0).unwrap();
@@ -194,14 +194,14 @@ fn staged_files_are_verified_in_small_steps_and_again_once_they_are_rewritten() 
     let total: u64 = snapshot.files().iter().map(|file| file.bytes).sum();
     assert!(file.bytes < total, "there is another file");
     assert_eq!(verify(&mut staging), total);
-    let Completed::Damaged(mut staging, damaged) = staging.complete().unwrap() else {
+    let StagingOutcome::Damaged(mut staging, damaged) = staging.complete().unwrap() else {
         panic!("the damage is not noticed");
     };
     assert_eq!(damaged, std::slice::from_ref(&file.name));
     staging.write(&file.name, middle, &good).unwrap();
     assert_eq!(verify(&mut staging), file.bytes, "only this file is read again");
     let before = disk.counters().bytes_read;
-    assert!(matches!(staging.complete().unwrap(), Completed::Verified(_)));
+    assert!(matches!(staging.complete().unwrap(), StagingOutcome::VerifiedFiles(_)));
     assert_eq!(disk.counters().bytes_read, before);
 }
 

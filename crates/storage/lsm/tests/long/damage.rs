@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use holdfast_env::sim::{Effect, Fault, Operation, SimDisk};
 use holdfast_env::{Disk, OpenMode};
-use holdfast_lsm::{Completed, Engine, Error, Family};
+use holdfast_lsm::{Engine, Error, Family, StagingOutcome};
 
 use crate::harness::{World, files_of, open_engine, send, small_options, stage};
 
@@ -86,7 +86,7 @@ fn every_flipped_bit_of_a_blob_file_is_noticed() {
             if open_and_read(&world, &image).is_ok() {
                 let engine = open_engine(&image, &world.dir, &world.durable, &world.options, 5);
                 let sent = send(&engine.unwrap(), &SimDisk::new()).unwrap();
-                assert!(matches!(sent, Completed::Damaged(..)), "byte {offset} of {blob:?}");
+                assert!(matches!(sent, StagingOutcome::Damaged(..)), "byte {offset} of {blob:?}");
             }
         }
     }
@@ -227,7 +227,7 @@ fn a_full_disk_changes_nothing_and_work_goes_on_when_there_is_space() {
         (Operation::Resize, Effect::Enospc),
         // Without a free file descriptor, files can be neither created nor looked up.
         (Operation::Create, Effect::Emfile),
-        (Operation::Look, Effect::Emfile),
+        (Operation::Metadata, Effect::Emfile),
     ] {
         sweep(operation, effect, |world, error, what| {
             // A manifest that cannot be rewritten for lack of space is not an error.

@@ -9,8 +9,8 @@ use std::time::Duration;
 use holdfast_env::sim::{Effect, Fault, Operation, SimDisk};
 use holdfast_env::{Disk, OpenMode};
 use holdfast_lsm::{
-    Compression, Engine, EngineOptions, Error, Family, Job, JobKind, Remains, Verified,
-    abandon_dir, remove_remains, staged_for, staging_dir,
+    Compression, Engine, EngineOptions, Error, Family, GradualDeletion, Job, JobKind,
+    VerifiedFiles, abandon_dir, remove_abandoned, staged_for, staging_dir,
 };
 
 use crate::harness::{STAGED, World, small_options, stage};
@@ -48,7 +48,7 @@ fn job_of(kind: JobKind, engine: &Engine) -> Job {
 }
 
 /// Ends an engine; a snapshot is there that can take its place.
-type End = fn(&Engine, &Verified);
+type End = fn(&Engine, &VerifiedFiles);
 
 /// Calls `end` before the `nth` call that a job makes on the disk, and returns the job's outcome;
 /// `None` if it makes fewer calls.
@@ -80,7 +80,7 @@ fn run_until(nth: u64, kind: JobKind, end: End) -> Option<(SimDisk, Result<(), E
 fn end_everywhere(kind: JobKind, end: End) -> Vec<SimDisk> {
     let mut disks = Vec::new();
     while let Some((disk, outcome)) = run_until(disks.len() as u64, kind, end) {
-        assert!(matches!(outcome, Err(Error::Void)), "call {}: {outcome:?}", disks.len());
+        assert!(matches!(outcome, Err(Error::Invalidated)), "call {}: {outcome:?}", disks.len());
         disks.push(disk);
     }
     assert!(disks.len() >= 5, "{kind:?} makes {} calls", disks.len());
@@ -141,9 +141,9 @@ fn what_a_failed_destruction_leaves_is_removed_without_the_engine() {
     disk.remove_faults();
     drop(engine);
     assert_eq!(disk.list(Path::new("/data")).unwrap().len(), 1);
-    remove_remains(&disk, &dir).unwrap();
+    remove_abandoned(&disk, &dir).unwrap();
     assert!(disk.list(Path::new("/data")).unwrap().is_empty());
-    remove_remains(&disk, &dir).unwrap();
+    remove_abandoned(&disk, &dir).unwrap();
 }
 
 #[test]
@@ -155,10 +155,10 @@ fn remains_never_take_the_place_of_others_that_are_still_being_deleted() {
         let name = abandon_dir(&disk, &dir).unwrap();
         assert_eq!(name, dir.with_extension((count - 1).to_string()));
         let left = disk.list(Path::new("/data")).unwrap();
-        assert_eq!(left.iter().filter(|path| holdfast_lsm::is_remains(path)).count(), count);
+        assert_eq!(left.iter().filter(|path| holdfast_lsm::is_abandoned_dir(path)).count(), count);
         assert!(!disk.exists(&dir).unwrap());
     }
-    remove_remains(&disk, &dir).unwrap();
+    remove_abandoned(&disk, &dir).unwrap();
     assert_eq!(abandon_dir(&disk, &dir).unwrap(), dir, "there is nothing to move");
 }
 
@@ -200,7 +200,7 @@ fn the_space_of_an_abandoned_engine_becomes_free_in_small_steps() {
     };
     assert!(used() > 2 * STEP_BYTES);
     engine.abandon().unwrap();
-    let mut remains = Remains::find(Arc::new(disk.clone()), &dir).unwrap();
+    let mut remains = GradualDeletion::find(Arc::new(disk.clone()), &dir).unwrap();
     let (mut before, mut steps) = (used(), 0);
     while remains.shrink().unwrap() {
         let after = used();
@@ -209,9 +209,9 @@ fn the_space_of_an_abandoned_engine_becomes_free_in_small_steps() {
         (before, steps) = (after, steps + 1);
     }
     assert!(steps >= 2);
-    remove_remains(&disk, &dir).unwrap();
+    remove_abandoned(&disk, &dir).unwrap();
     assert!(disk.list(Path::new("/data")).unwrap().is_empty());
-    assert!(!Remains::find(Arc::new(disk), &dir).unwrap().shrink().unwrap());
+    assert!(!GradualDeletion::find(Arc::new(disk), &dir).unwrap().shrink().unwrap());
 }
 
 #[test]
@@ -224,11 +224,13 @@ fn the_space_of_a_snapshot_that_has_arrived_in_vain_becomes_free_in_small_steps(
     file.allocate(5 << 20).unwrap();
     let name = abandon_dir(&disk, &dir).unwrap();
     let left = disk.list(Path::new("/data")).unwrap();
-    assert!(left.iter().all(|path| holdfast_lsm::is_remains(path) && staged_for(path).is_none()));
-    let mut remains = Remains::find(Arc::new(disk.clone()), &name).unwrap();
+    assert!(
+        left.iter().all(|path| holdfast_lsm::is_abandoned_dir(path) && staged_for(path).is_none())
+    );
+    let mut remains = GradualDeletion::find(Arc::new(disk.clone()), &name).unwrap();
     assert!(remains.shrink().unwrap());
     assert_eq!(file.len().unwrap(), 3 << 20);
-    remove_remains(&disk, &name).unwrap();
+    remove_abandoned(&disk, &name).unwrap();
     assert!(disk.list(Path::new("/data")).unwrap().is_empty());
 }
 
@@ -238,7 +240,7 @@ fn files_become_shorter_only_once_no_power_cut_can_bring_their_engine_back() {
     disk.inject(Fault::new(Operation::SyncDir, Effect::SyncFails));
     assert!(engine.abandon().is_err());
     assert!(disk.image(0, 1).exists(&dir).unwrap(), "the move is not durable yet");
-    Remains::find(Arc::new(disk.clone()), &dir).unwrap().shrink().unwrap();
+    GradualDeletion::find(Arc::new(disk.clone()), &dir).unwrap().shrink().unwrap();
     assert!(!disk.image(0, 1).exists(&dir).unwrap());
 }
 
@@ -247,8 +249,8 @@ fn a_read_of_an_engine_whose_files_become_shorter_finds_no_damage() {
     let World { disk, dir, engine, .. } = long_table();
     let read = || engine.get(Family::Data, b"key-550", engine.read_point());
     engine.abandon().unwrap();
-    Remains::find(Arc::new(disk), &dir).unwrap().shrink().unwrap();
-    assert!(matches!(read(), Err(Error::Void)), "{:?}", read());
+    GradualDeletion::find(Arc::new(disk), &dir).unwrap().shrink().unwrap();
+    assert!(matches!(read(), Err(Error::Invalidated)), "{:?}", read());
 }
 
 #[test]

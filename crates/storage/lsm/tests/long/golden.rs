@@ -161,7 +161,7 @@ fn stored_disk(name: &str, dir: &Path) -> SimDisk {
 fn raise_version(name: &str, bytes: &mut [u8]) {
     // Offsets of the version, the checksum and the unique id, and the range the checksum covers.
     let end = bytes.len();
-    let (version, checksum, birth, covered) = match name.rsplit_once('.') {
+    let (version, checksum, unique_id, covered) = match name.rsplit_once('.') {
         Some((_, "tbl")) => (end - 24, Some(end - 16), Some(end - 40), end - 84..end - 16),
         Some((_, "blob")) => (8, Some(32), Some(16), 0..32),
         _ if name == "CURRENT" => (8, Some(24), None, 0..24),
@@ -169,8 +169,8 @@ fn raise_version(name: &str, bytes: &mut [u8]) {
     };
     bytes[version] = newest_version(name) + 1;
     if let Some(checksum) = checksum {
-        let birth = birth.map_or([0; 16], |at| *bytes[at..].first_chunk().unwrap());
-        let seed = xxh3_64_with_seed(&birth, covered.start as u64);
+        let unique_id = unique_id.map_or([0; 16], |at| *bytes[at..].first_chunk().unwrap());
+        let seed = xxh3_64_with_seed(&unique_id, covered.start as u64);
         let sum = xxh3_64_with_seed(&bytes[covered], seed);
         bytes[checksum..checksum + 8].copy_from_slice(&sum.to_le_bytes());
     }

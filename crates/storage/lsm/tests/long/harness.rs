@@ -11,8 +11,9 @@ use bytes::Bytes;
 use holdfast_env::Disk;
 use holdfast_env::sim::{SimDisk, SimEntropy};
 use holdfast_lsm::{
-    Batch, Cached, CompactionStyle, Completed, Compression, Durable, Engine, EngineOptions, Error,
-    Family, HeadBytes, Job, JobKind, ReadPoint, Record, Shared, SharedOptions, Staging, Verified,
+    Batch, Cached, CompactionStyle, Compression, DurablePositionFn, Engine, EngineOptions, Error,
+    Family, HeadBytes, Job, JobKind, ReadPoint, Record, Shared, SharedOptions, Staging,
+    StagingOutcome, VerifiedFiles,
 };
 use holdfast_model::{LogIndex, Revision};
 
@@ -196,7 +197,7 @@ pub fn open_with_rows(
     row_bytes: u64,
 ) -> Result<(Engine, Arc<Shared>), Error> {
     let durable = durable.clone();
-    let durable: Durable = Arc::new(move || durable.load(Ordering::Relaxed));
+    let durable: DurablePositionFn = Arc::new(move || durable.load(Ordering::Relaxed));
     // A cache of a few blocks: most reads go to the disk, some do not.
     let shared = SharedOptions {
         cache_bytes: (16 << 10) + row_bytes,
@@ -592,7 +593,7 @@ fn check_below_watermark(engine: &Engine, model: &Model) -> Result<(), Error> {
 }
 
 /// Sends the durable state of `source` to `disk`, where every byte of it is checked.
-pub fn send(source: &Engine, disk: &SimDisk) -> Result<Completed, Error> {
+pub fn send(source: &Engine, disk: &SimDisk) -> Result<StagingOutcome, Error> {
     let (snapshot, disk) = (source.pin(), Arc::new(disk.clone()));
     let staging = Staging::create(disk, Path::new(STAGED), snapshot.manifest())?;
     for (number, file) in snapshot.files().iter().enumerate() {
@@ -603,10 +604,10 @@ pub fn send(source: &Engine, disk: &SimDisk) -> Result<Completed, Error> {
 }
 
 /// Like [`send`], for a state that arrives whole.
-pub fn stage(source: &Engine, disk: &SimDisk) -> Result<Verified, Error> {
+pub fn stage(source: &Engine, disk: &SimDisk) -> Result<VerifiedFiles, Error> {
     match send(source, disk)? {
-        Completed::Verified(staged) => Ok(staged),
-        Completed::Damaged(_, files) => panic!("damaged: {files:?}"),
+        StagingOutcome::VerifiedFiles(staged) => Ok(staged),
+        StagingOutcome::Damaged(_, files) => panic!("damaged: {files:?}"),
     }
 }
 

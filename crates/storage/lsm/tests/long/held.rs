@@ -49,17 +49,17 @@ fn a_held_state_leaves_memory_after_its_flush_and_stays_as_it_was() {
     let mut world = World::new(small_options());
     churn(&mut world, 1);
     let (mut held, model) = (world.engine.hold(), world.model.clone());
-    assert!(!held.leave_memory(), "nothing is flushed yet");
+    assert!(!held.release_memtables(), "nothing is flushed yet");
     churn(&mut world, 2);
     world.set_watermark(world.model.point.revision.0);
     world.flush();
-    assert!(held.leave_memory());
+    assert!(held.release_memtables());
     for family in Family::ALL {
         let found: Vec<(Bytes, Record)> =
             held.scan(family).unwrap().map(|found| found.unwrap()).collect();
         assert_eq!(found, model.live(family, model.point), "{family:?}");
     }
-    assert!(world.engine.hold().leave_memory(), "nothing was written since the flush");
+    assert!(world.engine.hold().release_memtables(), "nothing was written since the flush");
 }
 
 #[test]

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use holdfast_env::sim::{Effect, Fault, Operation, Random, SimDisk};
 use holdfast_env::{Disk, OpenMode};
 use holdfast_lsm::{
-    Batch, CompactionStyle, Engine, EngineOptions, Error, Family, Job, ReadPoint, Record, Remains,
-    Verified, remove_remains, staging_dir,
+    Batch, CompactionStyle, Engine, EngineOptions, Error, Family, GradualDeletion, Job, ReadPoint,
+    Record, VerifiedFiles, remove_abandoned, staging_dir,
 };
 use holdfast_model::LogIndex;
 
@@ -105,7 +105,7 @@ fn seed(parent: &Model) -> (Batch, Model) {
     (batch, model)
 }
 
-fn stage(world: &World) -> Result<Verified, Error> {
+fn stage(world: &World) -> Result<VerifiedFiles, Error> {
     let (batch, model) = seed(&world.model);
     world.engine.stage_links(&staged_dir(), batch, model.point)
 }
@@ -264,7 +264,7 @@ fn files_stay_while_they_are_linked_and_a_destroyed_parent_stages_nothing() {
         let staged = stage(&world);
         world.disk.unwatch();
         if is_destroyed {
-            assert!(matches!(staged, Err(Error::Void)));
+            assert!(matches!(staged, Err(Error::Invalidated)));
             assert!(!world.disk.exists(&staged_dir()).unwrap());
         } else {
             child.switch_to(&staged.unwrap(), 0).unwrap();
@@ -282,9 +282,9 @@ fn removing_one_sibling_leaves_the_other_intact() {
         siblings.rotate_left(usize::from(removes_child));
         let remove = |(engine, dir): (&Engine, &Path)| {
             engine.abandon().unwrap();
-            let mut remains = Remains::find(Arc::new(world.disk.clone()), dir).unwrap();
+            let mut remains = GradualDeletion::find(Arc::new(world.disk.clone()), dir).unwrap();
             while remains.shrink().unwrap() {}
-            remove_remains(&world.disk, dir).unwrap();
+            remove_abandoned(&world.disk, dir).unwrap();
         };
         remove(siblings[0]);
         let model = if removes_child { &world.model } else { &model };

@@ -229,7 +229,7 @@ fn foreign_keys_are_never_counted() {
 #[test]
 fn a_count_that_is_no_longer_wanted_stops() {
     let mut world = World::new(options());
-    for n in 0..3 * Scan::RECORDS_UNASKED_MAX {
+    for n in 0..3 * Scan::RECORDS_PER_CANCEL_CHECK {
         world.write(&[(Family::Data, key(n * 7_919 % 10_000), Some(Bytes::new()))]);
     }
     world.flush();

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use bytes::Bytes;
 use holdfast_lsm::{
-    CompactionStyle, Completed, Compression, DefragmentState, EngineOptions, ExpiresAt, Family,
-    Staging, inspect,
+    CompactionStyle, Compression, DefragmentState, EngineOptions, ExpiresAt, Family, Staging,
+    StagingOutcome, inspect,
 };
 use proptest::prelude::*;
 
@@ -196,7 +196,7 @@ fn transfer(world: &mut World) {
             offset += chunk.len() as u64;
         }
     }
-    let Completed::Verified(staged) = staging.complete().unwrap() else {
+    let StagingOutcome::VerifiedFiles(staged) = staging.complete().unwrap() else {
         panic!("everything is there");
     };
     let point = receiver.engine.switch_to(&staged, 0).unwrap();

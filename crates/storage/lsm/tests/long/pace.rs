@@ -138,7 +138,7 @@ fn compaction_that_waits_for_its_share_ends_with_its_engine() {
     thread::scope(|scope| {
         let running = scope.spawn(|| job.run());
         engines[0].destroy().unwrap();
-        assert!(matches!(running.join().unwrap(), Err(Error::Void)));
+        assert!(matches!(running.join().unwrap(), Err(Error::Invalidated)));
     });
 }
 

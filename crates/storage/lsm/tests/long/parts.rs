@@ -144,7 +144,7 @@ fn parts_of_a_destroyed_engine_change_nothing() {
     let jobs = parts(&world);
     world.engine.destroy().unwrap();
     for job in jobs {
-        assert!(matches!(job.run(), Err(Error::Void)));
+        assert!(matches!(job.run(), Err(Error::Invalidated)));
     }
     assert_eq!(world.engine.stats().compactions, 0);
     assert!(world.engine.next_job().is_none());
@@ -159,7 +159,7 @@ fn parts_of_a_replaced_engine_change_nothing() {
     jobs.pop().unwrap().run().unwrap();
     world.engine.switch_to(&staged, 0).unwrap();
     for job in jobs {
-        assert!(matches!(job.run(), Err(Error::Void)));
+        assert!(matches!(job.run(), Err(Error::Invalidated)));
     }
     assert_eq!(world.engine.stats().compactions, 0);
     world.model.fall_back(point);

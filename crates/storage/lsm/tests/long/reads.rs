@@ -74,7 +74,8 @@ fn blocks_in_the_page_cache_are_read_without_the_disk() {
     let answered = || {
         let is_answered = |number: &usize| {
             let key = key(*number);
-            match world.engine.get_resident(Family::Data, key.as_bytes(), at, |v| v).unwrap() {
+            match world.engine.get_from_page_cache(Family::Data, key.as_bytes(), at, |v| v).unwrap()
+            {
                 Cached::Hit(record) => {
                     assert_eq!(record.unwrap().value, format!("{number:060}"))
                 }

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use holdfast_lsm::{Family, Owns};
+use holdfast_lsm::{Family, OwnsKeyFn};
 use holdfast_model::LogIndex;
 
 use crate::harness::{World, check, open_engine, small_options, stage};
 
 /// Keys below "key-500" stay.
-fn lower() -> Owns {
+fn lower() -> OwnsKeyFn {
     Arc::new(|_, key| key < &b"key-500"[..])
 }
 
@@ -87,7 +87,7 @@ fn tables_written_with_the_span_are_not_written_again_after_a_restart() {
     world.engine.set_span(2, world.model.point.index, lower());
     world.work().unwrap();
     assert_eq!(world.engine.stats().compactions, 0);
-    let everything: Owns = Arc::new(|_, _| true);
+    let everything: OwnsKeyFn = Arc::new(|_, _| true);
     world.engine.set_span(1, world.model.point.index, everything);
     world.put("key-777", "is still foreign: an older span is ignored");
     world.flush();

@@ -241,7 +241,7 @@ fn server_name(address: &str) -> Result<SanType> {
 mod tests {
     use std::fs;
 
-    use holdfast_runtime::tls::{Demands, Files, Keyring};
+    use holdfast_runtime::tls::{CertificateRequirements, Files, Keyring};
     use rustls_pki_types::CertificateDer;
     use rustls_pki_types::pem::PemObject;
 
@@ -314,9 +314,9 @@ tDOySZQJ5qCZD+wQ8/Itc5C0i11Nc+9D9O5GtndjywZIvKaM82mig9o+
         let node = authority.node("n1", &["10.0.0.1".to_owned()], 5).unwrap();
         let texts = [("node.crt", node.certificate), ("node.key", node.key)];
         files::write(dir.path(), &texts, false).unwrap();
-        let demands = Demands { hosts: vec!["10.0.0.1".to_owned()], is_node: true };
+        let demands = CertificateRequirements { hosts: vec!["10.0.0.1".to_owned()], is_node: true };
         let keyring = Keyring::load(Files::of_node(dir.path()), demands).unwrap();
-        assert_eq!(keyring.judge_as_client(), Ok(()));
+        assert_eq!(keyring.verify_as_client(), Ok(()));
         let made = fs::read(dir.path().join("node.crt")).unwrap();
         let made = CertificateDer::from_pem_slice(&made).unwrap();
         let has = |part: &[u8]| made.windows(part.len()).any(|bytes| bytes == part);

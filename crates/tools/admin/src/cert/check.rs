@@ -8,7 +8,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use holdfast_runtime::tls::{Certificate, Demands, Files, Keyring, Unsupported, check_lists, date};
+use holdfast_runtime::tls::{
+    Certificate, CertificateRequirements, Files, Keyring, Unsupported, check_lists, date,
+};
 use holdfast_terminal::exit::{Exit, refused};
 use holdfast_terminal::output::{self, Output, Table, word};
 use rustls_pki_types::CertificateDer;
@@ -233,9 +235,9 @@ impl Checker<'_> {
         let key = Some(path.with_extension("key"));
         let files = Files { ca, certificate, key, revoked: None };
         // Load the files exactly as a node or client does.
-        let problem = match Keyring::load(files, Demands::default()) {
+        let problem = match Keyring::load(files, CertificateRequirements::default()) {
             Err(problem) => format!("cannot be used: {problem}"),
-            Ok(keyring) => keyring.judge_as_client().err()?.to_string(),
+            Ok(keyring) => keyring.verify_as_client().err()?.to_string(),
         };
         Some(match Unsupported::of(&encoded(chain), &encoded(&trusted)) {
             Some(unsupported) if unsupported.is_of_ca => {

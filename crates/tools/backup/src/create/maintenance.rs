@@ -72,7 +72,7 @@ impl Runner<'_> {
         }
         let faults = plan.faults.clone();
         job.observer.event(Event::Verified(verify::Report { faults, ..Default::default() }));
-        match prune::carry_out(&catalog, &plan).await {
+        match prune::execute_plan(&catalog, &plan).await {
             Ok(()) if plan.is_empty() => {}
             Ok(()) => job.observer.event(Event::Pruned(plan)),
             // A store with a retention lock rejects deletions for days.
@@ -109,7 +109,8 @@ impl Runner<'_> {
         }
         self.job.observer.event(Event::Verified(report.clone()));
         // A store that rejects the record must not cause the chain to be read again and again.
-        if let Err(error) = prune::record_verdicts(catalog, &report, Some(self.job.wall_ms())).await
+        if let Err(error) =
+            prune::record_verification(catalog, &report, Some(self.job.wall_ms())).await
         {
             self.job.warn(format!("the result of the verification was not recorded: {error}"));
         }

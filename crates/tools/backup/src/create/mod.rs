@@ -45,7 +45,7 @@ use xxhash_rust::xxh3::xxh3_64;
 pub use condition::{expect_backups, report_store};
 pub use event::{Created, Event, Observer, Progress};
 pub use schedule::Timetable;
-pub use source::{Requested, Source};
+pub use source::{ResponseFuture, Source};
 
 use self::claim::ScheduleClaim;
 use self::destination::Destination;

@@ -94,7 +94,7 @@ impl Job {
         let catalog = Catalog::load_from(&self.archive, cluster, first).await?;
         catalog.damage(last).map_or(Ok(()), Err)?;
         // `last` and all backups before it in its chain.
-        let needed = catalog.lineage(last)?;
+        let needed = catalog.chain_up_to(last)?;
         let checks: Vec<_> = needed.iter().map(|one| self.check_objects(&one.summary)).collect();
         stream::iter(checks).buffered(LISTINGS_IN_FLIGHT).try_collect::<()>().await?;
         Ok(StoreState { parent: Ok(manifest), catalog })

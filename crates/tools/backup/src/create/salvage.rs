@@ -28,7 +28,7 @@ use super::cut::{Cut, covers_ring};
 use super::{Created, Event, Job, malformed};
 use crate::catalog::Catalog;
 use crate::format::{CutSummary, KeyspaceBackup, Manifest, SpanBackup, SpanPoint, pack_cuts};
-use crate::verdict::{Gap, Kind};
+use crate::verdict::{Gap, GapKind};
 use crate::{Error, Result};
 
 /// The state of the cluster as the reachable nodes know it.
@@ -69,7 +69,7 @@ impl Job {
                  may be left out; to include them, give only its address in --endpoints",
                 newer.node_id, map.node_id
             );
-            created.verdict.add(Gap::new(Kind::Outdated, text));
+            created.verdict.add(Gap::new(GapKind::Outdated, text));
         }
         Ok(created)
     }

@@ -28,7 +28,7 @@ mod tests;
 pub(crate) use search::BackupSearch;
 pub(crate) use sources::RestoreSources;
 
-use crate::catalog::{Backup, Catalog, Moment};
+use crate::catalog::{Backup, BackupCut, Catalog};
 use crate::format::{Summary, backup_time_ms};
 use crate::{Error, Result};
 
@@ -124,7 +124,7 @@ impl Catalog {
     /// Returns an error if an unreadable or ambiguous backup may have a newer cut than `found`.
     pub(crate) fn possible_newer_cut(
         &self,
-        found: Option<Moment<'_>>,
+        found: Option<BackupCut<'_>>,
         at_ms: u64,
     ) -> Option<Error> {
         let unreadable = |after_ms, until_ms| {
@@ -178,14 +178,15 @@ impl Catalog {
     pub(crate) fn newest_readable(
         &self,
         at_ms: u64,
-        is_suitable: impl Fn(&Moment<'_>) -> bool,
-    ) -> Option<Moment<'_>> {
-        let order =
-            |backup_cut: &Moment<'_>| (backup_cut.backup.summary.lineage(), backup_cut.cut.wall_ms);
-        let mut best: Option<Moment<'_>> = None;
+        is_suitable: impl Fn(&BackupCut<'_>) -> bool,
+    ) -> Option<BackupCut<'_>> {
+        let order = |backup_cut: &BackupCut<'_>| {
+            (backup_cut.backup.summary.lineage(), backup_cut.cut.wall_ms)
+        };
+        let mut best: Option<BackupCut<'_>> = None;
         for backup in self.newest_first() {
-            let mut moments = backup.summary.cuts.iter().map(|cut| Moment { backup, cut });
-            let found = moments.rfind(|one| one.cut.wall_ms <= at_ms && is_suitable(one));
+            let mut backup_cuts = backup.summary.cuts.iter().map(|cut| BackupCut { backup, cut });
+            let found = backup_cuts.rfind(|one| one.cut.wall_ms <= at_ms && is_suitable(one));
             let Some(found) = found else { continue };
             // A cut between two backups of one schedule can precede a backup of another one.
             if best.is_none_or(|best| order(&best) < order(&found)) {

@@ -22,12 +22,12 @@ use holdfast_env::defect;
 use holdfast_model::Span;
 
 use super::RestoreSources;
-use crate::catalog::{Catalog, Moment};
+use crate::catalog::{BackupCut, Catalog};
 use crate::format::KeyspaceSummary;
 use crate::{Error, Result, Snapshot};
 
 /// The condition that a cut has to meet.
-pub(crate) type CutFilter<'s> = &'s (dyn Fn(&Moment<'_>) -> bool + Sync);
+pub(crate) type CutFilter<'s> = &'s (dyn Fn(&BackupCut<'_>) -> bool + Sync);
 
 /// The criteria of one search, and the errors that it has skipped.
 pub(crate) struct BackupSearch<'a, 's> {
@@ -56,13 +56,14 @@ impl<'a> BackupSearch<'a, '_> {
     }
 
     /// Returns the *base* of a restore: the newest undamaged cut, or a salvage if there is none.
-    pub async fn base(&mut self, is_suitable: CutFilter<'_>) -> Result<Option<Moment<'a>>> {
+    pub async fn base(&mut self, is_suitable: CutFilter<'_>) -> Result<Option<BackupCut<'a>>> {
         let catalog = self.catalog;
         let mut skipped: BTreeSet<&str> = BTreeSet::new();
-        let mut failed: Option<(Moment<'_>, Error)> = None;
+        let mut failed: Option<(BackupCut<'_>, Error)> = None;
         loop {
-            let is_candidate =
-                |one: &Moment<'_>| !skipped.contains(&*one.backup.summary.id) && is_suitable(one);
+            let is_candidate = |one: &BackupCut<'_>| {
+                !skipped.contains(&*one.backup.summary.id) && is_suitable(one)
+            };
             let salvage =
                 self.salvages().filter(is_candidate).max_by_key(|s| s.backup.summary.rank());
             let found = catalog.newest_readable(self.at_ms, is_candidate).or(salvage);
@@ -89,11 +90,11 @@ impl<'a> BackupSearch<'a, '_> {
     /// Returns `base` with the undamaged salvages that have newer data of the keys with `prefix`.
     pub async fn with_salvages(
         &mut self,
-        base: Moment<'a>,
+        base: BackupCut<'a>,
         prefix: &[u8],
     ) -> Result<RestoreSources<'a>> {
-        let mut salvages: Vec<Moment<'a>> = self.salvages().collect();
-        salvages.retain(|Moment { backup, .. }| {
+        let mut salvages: Vec<BackupCut<'a>> = self.salvages().collect();
+        salvages.retain(|BackupCut { backup, .. }| {
             backup.summary.id != base.backup.summary.id
                 // Skip a salvage from before a recovery or rollback that the base has seen.
                 && backup.summary.lineage() >= base.backup.summary.lineage()
@@ -116,7 +117,7 @@ impl<'a> BackupSearch<'a, '_> {
     /// Checks that the wanted objects of `backup_cut` exist. It also reads them if a fallback to an
     /// older backup is allowed, or if damage is recorded, which may be repaired or affect other
     /// keys.
-    pub async fn check(&self, backup_cut: Moment<'_>) -> Result<()> {
+    pub async fn check(&self, backup_cut: BackupCut<'_>) -> Result<()> {
         let reads = self.may_skip || self.catalog.damage(&backup_cut.backup.summary.id).is_some();
         let mut checked = BTreeSet::new();
         for keyspace in backup_cut.keyspaces() {
@@ -151,8 +152,8 @@ impl<'a> BackupSearch<'a, '_> {
         Ok(sources)
     }
 
-    fn salvages(&self) -> impl Iterator<Item = Moment<'a>> {
-        let moments = self.catalog.backups().iter().map(|backup| backup.own_cut());
-        moments.filter(|one| one.backup.summary.is_salvage && one.cut.wall_ms <= self.at_ms)
+    fn salvages(&self) -> impl Iterator<Item = BackupCut<'a>> {
+        let backup_cuts = self.catalog.backups().iter().map(|backup| backup.own_cut());
+        backup_cuts.filter(|one| one.backup.summary.is_salvage && one.cut.wall_ms <= self.at_ms)
     }
 }

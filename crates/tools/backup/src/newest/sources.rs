@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use holdfast_model::Span;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::catalog::{Catalog, Moment};
+use crate::catalog::{BackupCut, Catalog};
 use crate::format::{KeyspaceSummary, format_time};
 use crate::merge::overlap;
 use crate::{Error, Result, Snapshot};
@@ -36,15 +36,15 @@ const EARLIER_BITS: u32 = 16;
 #[derive(Clone, Debug)]
 pub(crate) struct RestoreSources<'a> {
     /// A cut, or a salvage if the store has none.
-    pub base: Moment<'a>,
+    pub base: BackupCut<'a>,
     /// The salvages that have newer data than that.
-    pub salvages: Vec<Moment<'a>>,
+    pub salvages: Vec<BackupCut<'a>>,
     /// The keyspaces that the cut lacks, each with the last backup before it that has the keyspace.
-    pub earlier: Vec<(&'a KeyspaceSummary, Moment<'a>)>,
+    pub earlier: Vec<(&'a KeyspaceSummary, BackupCut<'a>)>,
 }
 
 impl<'a> RestoreSources<'a> {
-    pub fn new(catalog: &'a Catalog, base: Moment<'a>, salvages: Vec<Moment<'a>>) -> Self {
+    pub fn new(catalog: &'a Catalog, base: BackupCut<'a>, salvages: Vec<BackupCut<'a>>) -> Self {
         let own = &base.backup.summary;
         let earlier = base.cut.lacking_ids.iter().filter_map(|id| {
             catalog.newest_first().into_iter().find_map(|backup| {
@@ -62,10 +62,11 @@ impl<'a> RestoreSources<'a> {
     /// Returns the sources with this [`RestoreSources::hash`], even if the store has newer backups
     /// by now.
     pub fn find(catalog: &'a Catalog, hash: u64) -> Option<Self> {
-        let moments = catalog.moments();
-        let all = moments.iter().rev().filter(|backup_cut| backup_cut.backup.summary.is_salvage);
-        let all: Vec<Moment<'a>> = all.take(SALVAGES_MAX).copied().collect();
-        let bases = moments.iter().map(|one| (cut_hash(one) >> EARLIER_BITS, *one));
+        let backup_cuts = catalog.backup_cuts();
+        let all =
+            backup_cuts.iter().rev().filter(|backup_cut| backup_cut.backup.summary.is_salvage);
+        let all: Vec<BackupCut<'a>> = all.take(SALVAGES_MAX).copied().collect();
+        let bases = backup_cuts.iter().map(|one| (cut_hash(one) >> EARLIER_BITS, *one));
         let bases: BTreeMap<_, _> = bases.collect();
         // Try each subset of the salvages. The rest of the hash must then be that of a base.
         (0..1_u32 << all.len()).find_map(|subset| {
@@ -85,21 +86,21 @@ impl<'a> RestoreSources<'a> {
     }
 
     /// Returns the cut and the salvages, from the oldest cluster metadata to the newest.
-    pub fn by_rank(&self) -> Vec<Moment<'a>> {
-        let mut moments: Vec<_> = self.salvages.iter().copied().chain([self.base]).collect();
-        moments.sort_by_key(|one| (one.backup.summary.rank(), &one.backup.summary.id));
-        moments
+    pub fn by_rank(&self) -> Vec<BackupCut<'a>> {
+        let mut backup_cuts: Vec<_> = self.salvages.iter().copied().chain([self.base]).collect();
+        backup_cuts.sort_by_key(|one| (one.backup.summary.rank(), &one.backup.summary.id));
+        backup_cuts
     }
 
     /// Returns the keyspaces by name. A salvage adds or replaces one only if its cluster metadata
     /// is newer than that of the cut.
     pub fn keyspaces(&self) -> Vec<&'a KeyspaceSummary> {
         let base = &self.base.backup.summary;
-        let mut moments = self.by_rank();
-        moments.retain(|one| base.is_salvage || one.backup.summary.rank() >= base.rank());
+        let mut backup_cuts = self.by_rank();
+        backup_cuts.retain(|one| base.is_salvage || one.backup.summary.rank() >= base.rank());
         let earlier = self.earlier.iter().map(|(one, _)| (one.name.as_str(), *one));
         let mut named: BTreeMap<&str, &KeyspaceSummary> = earlier.collect();
-        for keyspaces in moments.iter().map(Moment::keyspaces) {
+        for keyspaces in backup_cuts.iter().map(BackupCut::keyspaces) {
             named.retain(|_, earlier| keyspaces.iter().all(|one| one.id != earlier.id));
             named.extend(keyspaces.into_iter().map(|one| (one.name.as_str(), one)));
         }
@@ -151,7 +152,11 @@ impl<'a> RestoreSources<'a> {
         }))
     }
 
-    async fn open_each(&self, catalog: &Catalog, id: u64) -> Result<Vec<(Moment<'a>, Snapshot)>> {
+    async fn open_each(
+        &self,
+        catalog: &Catalog,
+        id: u64,
+    ) -> Result<Vec<(BackupCut<'a>, Snapshot)>> {
         let mut opened = Vec::new();
         let earlier = self.earlier.iter().filter(|(keyspace, _)| keyspace.id == id);
         for backup_cut in earlier.map(|(_, backup_cut)| *backup_cut).chain(self.by_rank()) {
@@ -168,7 +173,7 @@ impl<'a> RestoreSources<'a> {
 
 /// Divides the ring at the borders of all sources, and returns the index of the newest one for each
 /// part. The revision at a position rises through splits, restores and recoveries.
-fn newest_parts(sources: &[(Moment<'_>, Snapshot)]) -> Vec<(Span, usize)> {
+fn newest_parts(sources: &[(BackupCut<'_>, Snapshot)]) -> Vec<(Span, usize)> {
     let points = sources.iter().flat_map(|source| source.1.points());
     let starts: BTreeSet<u64> = points.map(|point| point.span.start).collect();
     let ends = starts.iter().copied().skip(1).chain([0]);
@@ -176,7 +181,7 @@ fn newest_parts(sources: &[(Moment<'_>, Snapshot)]) -> Vec<(Span, usize)> {
     let mut parts: Vec<(Span, usize)> = Vec::new();
     for (&start, end) in starts.iter().zip(ends) {
         let newest = (0..sources.len()).max_by_key(|index| {
-            let (Moment { backup, .. }, snapshot) = &sources[*index];
+            let (BackupCut { backup, .. }, snapshot) = &sources[*index];
             let has_data = !missing[*index].iter().any(|span| span.contains(start));
             let revision = snapshot.point_at(start).revision;
             (has_data, backup.summary.rollbacks, revision, !backup.summary.is_salvage)
@@ -190,11 +195,11 @@ fn newest_parts(sources: &[(Moment<'_>, Snapshot)]) -> Vec<(Span, usize)> {
     parts
 }
 
-fn cut_hash(backup_cut: &Moment<'_>) -> u64 {
+fn cut_hash(backup_cut: &BackupCut<'_>) -> u64 {
     xxh3_64_with_seed(backup_cut.backup.summary.id.as_bytes(), backup_cut.cut.wall_ms)
 }
 
 /// The rotation distinguishes a salvage that is the base from one that is not.
-fn salvages_hash(salvages: &[Moment<'_>]) -> u64 {
+fn salvages_hash(salvages: &[BackupCut<'_>]) -> u64 {
     salvages.iter().fold(0, |hash, salvage| hash ^ cut_hash(salvage).rotate_left(1))
 }

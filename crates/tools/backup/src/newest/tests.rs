@@ -80,7 +80,7 @@ async fn each_span_comes_from_the_newest_source_that_has_it() {
             states.push((chain.cuts.last().unwrap().clone(), kept));
         }
         let catalog = chain.catalog().await;
-        let mut salvages = catalog.moments();
+        let mut salvages = catalog.backup_cuts();
         salvages.retain(|one| one.backup.summary.is_salvage);
         let sources = RestoreSources::new(&catalog, catalog.newest_first()[0].own_cut(), salvages);
         let sources = RestoreSources::find(&catalog, sources.hash()).unwrap();

@@ -151,12 +151,12 @@ impl TargetCluster<'_> {
         let saved = manifest.saved_tenants();
         for mut keyspace in std::mem::take(&mut plan.keyspaces) {
             // The keyspace that has the name now.
-            let occupant = self.map.keyspaces.iter().find(|one| one.name == keyspace.name);
+            let existing = self.map.keyspaces.iter().find(|one| one.name == keyspace.name);
             let tenant = present.iter().flatten().find(|one| one.name == keyspace.name);
             // The tenant that will have access under this name, if any.
             let receiver = match &present {
                 Some(_) => tenant.map(Tenant::as_owner),
-                None => occupant.map(|one| one.owner.clone()).filter(|owner| !owner.is_empty()),
+                None => existing.map(|one| one.owner.clone()).filter(|owner| !owner.is_empty()),
             };
             // `source` is the keyspace as it was backed up. If the cluster knows its tenant under
             // another owner value, as after the rotation of a CA, the cluster's value is used.
@@ -167,7 +167,7 @@ impl TargetCluster<'_> {
             // The tenant gets access regardless of the previous owner if the operator has chosen
             // another name (`--as`), or the keyspace is restored over itself.
             keyspace.is_granted = keyspace.name != keyspace.source.name
-                || is_own && occupant.is_some_and(|one| one.id == keyspace.source.id);
+                || is_own && existing.is_some_and(|one| one.id == keyspace.source.id);
             let KeyspacePlan { name, source, is_granted, .. } = &keyspace;
             if receiver.as_ref().is_some_and(|it| !source.owner.is_empty() && *it != source.owner)
                 && !is_granted

@@ -37,7 +37,7 @@ use crate::TimeSpec;
 use crate::format::backup_time_ms;
 
 pub use cluster_view::is_partial;
-pub use plan::{KeyspacePlan, Occupant, Plan, Users, plan};
+pub use plan::{ExistingKeyspace, KeyspacePlan, Plan, Users, plan};
 pub use range::{RangeSource, fill_range};
 pub use run::{Failure, Outcome, Restored, run};
 

@@ -27,7 +27,7 @@ use super::access::TargetCluster;
 use super::cluster_view::{ClusterView, TemporaryKeyspace, restored_by};
 use super::cursor::RestoreId;
 use super::{Options, Point, select};
-use crate::catalog::{Catalog, Moment};
+use crate::catalog::{BackupCut, Catalog};
 use crate::format::{KeyspaceSummary, backup_time_ms, cluster_name, format_time};
 use crate::merge::stored_bytes;
 use crate::newest::RestoreSources;
@@ -97,7 +97,7 @@ pub struct KeyspacePlan {
     /// The spans that a salvage found on no node. Their keys are lost.
     pub missing_spans: Vec<Span>,
     /// The keyspace that has its name now.
-    pub occupant: Occupant,
+    pub existing: ExistingKeyspace,
     pub(super) occupant_id: Option<u64>,
     /// Whether the tenant with its name gets access, regardless of the previous owner.
     pub(super) is_granted: bool,
@@ -109,7 +109,7 @@ pub struct KeyspacePlan {
 
 /// The keyspace that has the name of a restored one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Occupant {
+pub enum ExistingKeyspace {
     /// There is none.
     None,
     /// It is empty, and is dropped.
@@ -232,7 +232,7 @@ fn state(
     if let Some((at_ms, selection)) = at_ms.zip(options.selection.as_ref()) {
         let name = &selection.keyspace;
         let knows =
-            |one: &Moment<'_>| one.keyspace(name).is_some() || one.cut.lacking.contains(name);
+            |one: &BackupCut<'_>| one.keyspace(name).is_some() || one.cut.lacking.contains(name);
         let newest = catalog.newest_readable(at_ms, knows);
         state.lacking.extend(newest.iter().flat_map(|newest| newest.cut.lacking.clone()));
     }
@@ -350,7 +350,7 @@ impl Plan {
     fn keyspace(
         &mut self,
         snapshot: &Snapshot,
-        backup_cut: Moment<'_>,
+        backup_cut: BackupCut<'_>,
         nodes: usize,
     ) -> Result<KeyspacePlan> {
         let source = snapshot.settings().clone();
@@ -391,7 +391,7 @@ impl Plan {
             bytes: spans.map(|span| stored_bytes(&span.versions)).sum(),
             is_granted: false,
             missing_spans: snapshot.missing_spans(),
-            occupant: Occupant::None,
+            existing: ExistingKeyspace::None,
             occupant_id: None,
             id: None,
             above: 0,
@@ -424,23 +424,23 @@ impl Plan {
             if let TemporaryKeyspace::Pending(id) = temporary {
                 keyspace.id = Some(id);
             }
-            let Some(occupant) = view.keyspace(&keyspace.name) else { continue };
-            keyspace.occupant_id = Some(occupant.id);
-            restored += usize::from(restored_by(occupant).is_some());
-            if restored_by(occupant) == Some(self.restore) {
-                keyspace.occupant = Occupant::Restored;
-                keyspace.id = Some(occupant.id);
-            } else if occupant.kind() != keyspace.source.kind() {
+            let Some(existing) = view.keyspace(&keyspace.name) else { continue };
+            keyspace.occupant_id = Some(existing.id);
+            restored += usize::from(restored_by(existing).is_some());
+            if restored_by(existing) == Some(self.restore) {
+                keyspace.existing = ExistingKeyspace::Restored;
+                keyspace.id = Some(existing.id);
+            } else if existing.kind() != keyspace.source.kind() {
                 return Err(Error::Invalid(format!(
                     "keyspace {:?} is of another kind than {:?} in the backup; choose another \
                      name with --as",
                     keyspace.name, keyspace.source.name
                 )));
             } else if self.options.replace {
-                keyspace.occupant = Occupant::Replaced;
+                keyspace.existing = ExistingKeyspace::Replaced;
             } else {
-                keyspace.occupant = Occupant::Empty;
-                if !view.is_empty(occupant).await? {
+                keyspace.existing = ExistingKeyspace::Empty;
+                if !view.is_empty(existing).await? {
                     taken.push(keyspace.name.clone());
                 }
             }
@@ -531,7 +531,7 @@ async fn unfinished(
 }
 
 /// Returns the newest source that has the users, or else the base.
-async fn with_users<'a>(catalog: &Catalog, sources: &RestoreSources<'a>) -> Result<Moment<'a>> {
+async fn with_users<'a>(catalog: &Catalog, sources: &RestoreSources<'a>) -> Result<BackupCut<'a>> {
     for backup_cut in sources.by_rank().into_iter().rev() {
         if catalog.manifest(&backup_cut.backup.summary.id).await?.contents.users.is_some() {
             return Ok(backup_cut);
@@ -547,7 +547,7 @@ fn warnings(
     options: &Options,
     at_ms: Option<u64>,
 ) -> Vec<String> {
-    let Moment { backup, cut } = sources.base;
+    let BackupCut { backup, cut } = sources.base;
     let mut warnings = Vec::new();
     if options.selection.is_none() && !backup.summary.scope.keyspaces.is_empty() {
         let text = "the backup has only some keyspaces of its cluster, and no users or tenants";

@@ -21,7 +21,7 @@ use super::Observer;
 use super::cursor::{Cursor, RestoreId};
 use super::fill::{BATCH, Fill};
 use super::target::TargetRange;
-use crate::catalog::{Catalog, Moment};
+use crate::catalog::{BackupCut, Catalog};
 use crate::merge::overlap;
 use crate::newest::{BackupSearch, RestoreSources};
 use crate::verdict::KeyspaceState;
@@ -102,7 +102,7 @@ impl SpanData {
         let revisions = parts.iter().map(|(_, revision)| revision.unwrap_or(0));
         let last = sources.salvages.iter().max_by_key(|salvage| salvage.cut.wall_ms);
         // The newest salvage, or else the cut that the salvages build on.
-        let Moment { backup, cut } = last.unwrap_or(&sources.base);
+        let BackupCut { backup, cut } = last.unwrap_or(&sources.base);
         let source = RangeSource {
             backup: backup.summary.id.clone(),
             wall_ms: cut.wall_ms,
@@ -207,7 +207,7 @@ async fn is_as_good(
 }
 
 async fn newest(catalog: &Catalog, keyspace_id: u64, span: Span) -> Result<Option<SpanData>> {
-    let has_keyspace = |backup_cut: &Moment<'_>| {
+    let has_keyspace = |backup_cut: &BackupCut<'_>| {
         backup_cut.backup.summary.scope.prefix.is_empty()
             && backup_cut.keyspaces().iter().any(|keyspace| keyspace.id == keyspace_id)
     };

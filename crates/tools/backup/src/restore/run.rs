@@ -24,7 +24,7 @@ use holdfast_wire::v1::{
 
 use super::cluster_view::{ClusterView, TemporaryKeyspace, restored_by};
 use super::fill::{BATCH, Fill, FillCounts};
-use super::plan::{self, KeyspacePlan, Occupant, Plan, Users};
+use super::plan::{self, ExistingKeyspace, KeyspacePlan, Plan, Users};
 use super::target::{TargetRange, conflict};
 use super::{Observer, Step};
 use crate::catalog::Catalog;
@@ -92,7 +92,8 @@ pub async fn run(
     plan: &mut Plan,
     observer: &dyn Observer,
 ) -> Result<Outcome, Failure> {
-    let is_visible = plan.keyspaces.iter().any(|keyspace| keyspace.occupant == Occupant::Restored);
+    let is_visible =
+        plan.keyspaces.iter().any(|keyspace| keyspace.existing == ExistingKeyspace::Restored);
     // A short outage of the cluster should not stop hours of work.
     let client = &client.with_deadline(REQUEST_DEADLINE_MAX).expect("it is the limit");
     let backups = client.backups();
@@ -102,7 +103,8 @@ pub async fn run(
         Err(error) => error,
     };
     let is_permanent = !run.is_visible && is_permanent(&error);
-    let pending = plan.keyspaces.iter().filter(|keyspace| keyspace.occupant != Occupant::Restored);
+    let pending =
+        plan.keyspaces.iter().filter(|keyspace| keyspace.existing != ExistingKeyspace::Restored);
     let mut suspended = Vec::new();
     for keyspace in pending.filter(|keyspace| keyspace.id.is_some()).collect::<Vec<_>>() {
         if !(is_permanent && run.discard(keyspace).await.is_ok()) {
@@ -141,9 +143,9 @@ impl Executor<'_> {
             });
         }
         for keyspace in &mut plan.keyspaces {
-            if keyspace.occupant != Occupant::Restored {
+            if keyspace.existing != ExistingKeyspace::Restored {
                 self.replace(keyspace, plan.options.replace).await?;
-                keyspace.occupant = Occupant::Restored;
+                keyspace.existing = ExistingKeyspace::Restored;
             }
         }
         // Each replaced keyspace now has the temporary name. Record in its first range that the
@@ -187,9 +189,9 @@ impl Executor<'_> {
         for poll in 0..CREATION_POLLS_MAX {
             let view = self.fetch_view().await?;
             let temporary = view.temporary(plan.restore, &keyspace.temporary).await?;
-            let occupant = view.keyspace(&keyspace.name);
-            let restored = occupant.filter(|occupant| restored_by(occupant) == Some(plan.restore));
-            let occupant_id = occupant.map(|occupant| occupant.id);
+            let existing = view.keyspace(&keyspace.name);
+            let restored = existing.filter(|existing| restored_by(existing) == Some(plan.restore));
+            let occupant_id = existing.map(|existing| existing.id);
             match (temporary, restored) {
                 (_, Some(restored)) => return Ok(restored.id),
                 (TemporaryKeyspace::Pending(id), _) => return Ok(id),
@@ -224,7 +226,7 @@ impl Executor<'_> {
     /// Fills and verifies a keyspace. Returns `None` if another process was first.
     async fn fill(&mut self, plan: &Plan, keyspace: &KeyspacePlan) -> Result<Option<FillCounts>> {
         let id = keyspace.id.expect("all keyspaces were created");
-        if keyspace.occupant == Occupant::Restored {
+        if keyspace.existing == ExistingKeyspace::Restored {
             return Ok(None);
         }
         let targets = TargetRange::all(&self.backups.current_map().await?, id);

@@ -22,7 +22,7 @@ use holdfast_model::Span;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Options, Point, Selection};
-use crate::catalog::{Catalog, Moment};
+use crate::catalog::{BackupCut, Catalog};
 use crate::format::{KeyspaceSummary, backup_time_ms, format_time};
 use crate::newest::{BackupSearch, RestoreSources};
 use crate::{Error, Result, Snapshot, TimeSpec};
@@ -87,7 +87,7 @@ pub(super) fn latest_ms(catalog: &Catalog, point: &Point, now: Duration) -> Resu
 }
 
 /// Returns the cut that `options` identify by a backup or a revision.
-async fn named<'a>(catalog: &'a Catalog, options: &Options) -> Result<Option<Moment<'a>>> {
+async fn named<'a>(catalog: &'a Catalog, options: &Options) -> Result<Option<BackupCut<'a>>> {
     let selection = options.selection.as_ref();
     match (&options.point, selection) {
         (Point::Latest | Point::Time(_), _) => Ok(None),
@@ -97,9 +97,9 @@ async fn named<'a>(catalog: &'a Catalog, options: &Options) -> Result<Option<Mom
             // The time in an ID can be later than the backup's cut, so that IDs ascend.
             let own =
                 (backup_time_ms(&backup.summary.id) == Some(*wall_ms)).then(|| backup.own_cut());
-            let backup_cut = cut.map(|cut| Moment { backup, cut }).or(own);
+            let backup_cut = cut.map(|cut| BackupCut { backup, cut }).or(own);
             let usable =
-                |backup_cut: &Moment<'_>| selection.is_none() || has_part(backup_cut, selection);
+                |backup_cut: &BackupCut<'_>| selection.is_none() || has_part(backup_cut, selection);
             backup_cut.filter(usable).map(Some).ok_or_else(|| {
                 let (id, time) = (&backup.summary.id, format_time(*wall_ms));
                 Error::Invalid(format!("backup {id} has no cut at {time}{}", with(selection)))
@@ -122,7 +122,7 @@ async fn named<'a>(catalog: &'a Catalog, options: &Options) -> Result<Option<Mom
 async fn newest<'a>(
     search: &mut BackupSearch<'a, '_>,
     selection: Option<&Selection>,
-) -> Result<Moment<'a>> {
+) -> Result<BackupCut<'a>> {
     let found = match search.base(&|backup_cut| has_all(backup_cut, selection)).await? {
         None => search.base(&|backup_cut| has_part(backup_cut, selection)).await?,
         whole => whole,
@@ -139,7 +139,7 @@ async fn newest<'a>(
 }
 
 /// Returns the prefix of the keys that a restore of `backup_cut` brings back.
-pub(super) fn prefix(backup_cut: Moment<'_>, options: &Options) -> Bytes {
+pub(super) fn prefix(backup_cut: BackupCut<'_>, options: &Options) -> Bytes {
     let saved = &backup_cut.backup.summary.scope.prefix;
     let wanted = options.selection.as_ref().map(|selection| &selection.prefix);
     wanted.filter(|wanted| wanted.len() > saved.len()).unwrap_or(saved).clone()
@@ -165,7 +165,7 @@ pub(super) fn command_hash(cluster: &str, options: &Options) -> u32 {
 }
 
 /// Returns whether `backup_cut` has all keys of the selection, or is a cut of the whole cluster.
-fn has_all(backup_cut: &Moment<'_>, selection: Option<&Selection>) -> bool {
+fn has_all(backup_cut: &BackupCut<'_>, selection: Option<&Selection>) -> bool {
     let scope = &backup_cut.backup.summary.scope;
     match selection {
         // `defect!` is true only if a test enables the seeded bug: a cut that lacks a keyspace is
@@ -179,7 +179,7 @@ fn has_all(backup_cut: &Moment<'_>, selection: Option<&Selection>) -> bool {
 }
 
 /// Returns whether `backup_cut` has some of these keys.
-fn has_part(backup_cut: &Moment<'_>, selection: Option<&Selection>) -> bool {
+fn has_part(backup_cut: &BackupCut<'_>, selection: Option<&Selection>) -> bool {
     let saved = &backup_cut.backup.summary.scope.prefix;
     match selection {
         None => true,
@@ -192,7 +192,8 @@ fn has_part(backup_cut: &Moment<'_>, selection: Option<&Selection>) -> bool {
 
 fn none_found(catalog: &Catalog, selection: Option<&Selection>, at_ms: u64) -> Error {
     let store = catalog.archive().store().location();
-    let first = catalog.moments().into_iter().find(|backup_cut| has_part(backup_cut, selection));
+    let first =
+        catalog.backup_cuts().into_iter().find(|backup_cut| has_part(backup_cut, selection));
     let with = with(selection);
     Error::Invalid(match first {
         Some(first) => format!(

@@ -8,7 +8,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{Listing, ObjectInfo, Store, StoreError, Stored};
+use super::{Listing, ObjectInfo, Store, StoreError, StoreFuture};
 
 /// A store that keeps its objects in memory.
 #[derive(Debug, Default)]
@@ -29,12 +29,12 @@ impl Store for MemoryStore {
         "memory".into()
     }
 
-    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Stored<'a, ()> {
+    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> StoreFuture<'a, ()> {
         self.objects.lock().insert(name.into(), content);
         Box::pin(ready(Ok(())))
     }
 
-    fn get<'a>(&'a self, name: &'a str, range: Range<u64>) -> Stored<'a, Bytes> {
+    fn get<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
         let found = self.objects.lock().get(name).map(|content| {
             let within = |at: u64| usize::try_from(at).unwrap_or(usize::MAX).min(content.len());
             content.slice(within(range.start)..within(range.end.max(range.start)))
@@ -42,7 +42,7 @@ impl Store for MemoryStore {
         Box::pin(ready(found.ok_or_else(|| StoreError::Missing { object: name.into() })))
     }
 
-    fn list<'a>(&'a self, directory: &'a str) -> Stored<'a, Listing> {
+    fn list<'a>(&'a self, directory: &'a str) -> StoreFuture<'a, Listing> {
         let prefix = if directory.is_empty() { String::new() } else { format!("{directory}/") };
         let mut listing = Listing::default();
         for (name, content) in self.objects.lock().iter() {
@@ -58,7 +58,7 @@ impl Store for MemoryStore {
         Box::pin(ready(Ok(listing)))
     }
 
-    fn delete<'a>(&'a self, name: &'a str) -> Stored<'a, ()> {
+    fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()> {
         self.objects.lock().remove(name);
         Box::pin(ready(Ok(())))
     }

@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 pub use memory::MemoryStore;
 
 /// The future result of a request to a store.
-pub type Stored<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
+pub type StoreFuture<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
 
 /// Named objects. A name is a relative path with `/` between its parts.
 ///
@@ -26,18 +26,18 @@ pub trait Store: Send + Sync + 'static {
 
     /// Creates or replaces an object, atomically and durably. After an error the object is either
     /// unchanged or complete.
-    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Stored<'a, ()>;
+    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> StoreFuture<'a, ()>;
 
     /// Returns the bytes of an object in `range`, or fewer if the object ends earlier. The range
     /// bounds the memory that is needed, so it must not be empty or unlimited.
-    fn get<'a>(&'a self, name: &'a str, range: Range<u64>) -> Stored<'a, Bytes>;
+    fn get<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes>;
 
     /// Returns the objects and directories directly in `directory`, each sorted by name. The empty
     /// name is the root. A directory that does not exist is empty.
-    fn list<'a>(&'a self, directory: &'a str) -> Stored<'a, Listing>;
+    fn list<'a>(&'a self, directory: &'a str) -> StoreFuture<'a, Listing>;
 
     /// Deletes an object durably. It is not an error if there is none.
-    fn delete<'a>(&'a self, name: &'a str) -> Stored<'a, ()>;
+    fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()>;
 }
 
 /// The content of a directory. Names do not include the directory.

@@ -27,7 +27,7 @@ use super::timeline::{SelectionMatch, TimeBounds};
 use super::{Options, Selection, Undelete};
 use crate::catalog::Catalog;
 use crate::format::FRAME_BYTES;
-use crate::verdict::{self, Kind};
+use crate::verdict::{self, GapKind};
 use crate::{Error, Result};
 
 /// Maximum number of ranges that are read at the same time.
@@ -38,7 +38,7 @@ const DELETIONS_MAX: usize = 5_000;
 const FRAMES_BYTES_MAX: u64 = 512 << 20;
 
 /// The deleted keys that the sources have.
-pub struct Survey {
+pub struct DryRun {
     /// The number of keys to put back.
     pub keys: u64,
     /// The number of keys whose deletion is uncertain. `keys` has them only if the options say so.
@@ -87,9 +87,9 @@ pub struct Gap {
     pub time: TimeBounds,
 }
 
-impl Survey {
+impl DryRun {
     /// Returns the kind of gap that the options do not accept, if there is one.
-    pub fn obstacle(&self) -> Option<Kind> {
+    pub fn unaccepted_gap(&self) -> Option<GapKind> {
         Some(self.verdict().first_unaccepted(|_| self.options.allow_partial)?.kind)
     }
 
@@ -103,8 +103,8 @@ impl Survey {
     fn verdict(&self) -> verdict::GapReport {
         let is_uncertain = self.uncertain_keys > 0 && !self.options.include_uncertain;
         let found = [
-            (!self.gaps.is_empty(), Kind::Absent, "no source has some revisions"),
-            (is_uncertain, Kind::Uncertain, "some deletions may be outside the selection"),
+            (!self.gaps.is_empty(), GapKind::Absent, "no source has some revisions"),
+            (is_uncertain, GapKind::Uncertain, "some deletions may be outside the selection"),
         ];
         let gaps = found.into_iter().filter(|(applies, ..)| *applies);
         verdict::GapReport {
@@ -119,15 +119,15 @@ impl Undelete<'_> {
     /// # Errors
     /// [`Error::Cluster`] with `Compacted`: a history was compacted while it was read. Otherwise a
     /// range or a backup cannot be read.
-    pub async fn survey(
+    pub async fn dry_run(
         &self,
         selection: &Selection,
         store: Option<&Catalog>,
         options: Options,
-    ) -> Result<Survey> {
+    ) -> Result<DryRun> {
         let SelectedSources { ranges, since_wall_ms, damage } =
             self.select(selection, store).await?;
-        let mut survey = Survey {
+        let mut dry_run = DryRun {
             keys: 0,
             uncertain_keys: 0,
             deletions: Vec::new(),
@@ -141,10 +141,10 @@ impl Undelete<'_> {
         // `defect!` is true only if a test enables the seeded bug: the configured length of the
         // history is trusted, instead of what the ranges really retain.
         if defect!(UNDELETE_TRUSTS_SETTING) && self.is_within_setting(selection) {
-            survey.gaps.clear();
+            dry_run.gaps.clear();
         }
-        if survey.obstacle().is_some() {
-            return Ok(survey);
+        if dry_run.unaccepted_gap().is_some() {
+            return Ok(dry_run);
         }
         // Locked because the dry runs of all ranges add to it.
         let found = Mutex::new(DeletionCounts::default());
@@ -155,12 +155,12 @@ impl Undelete<'_> {
             .collect();
         let ranges: Vec<_> = stream::iter(surveys).buffered(at_once).try_collect().await?;
         let mut found = found.into_inner();
-        Ok(Survey {
+        Ok(DryRun {
             keys: found.keys - if options.include_uncertain { 0 } else { found.uncertain_keys },
             uncertain_keys: found.uncertain_keys,
             deletions: found.take_largest(),
             ranges: ranges.into_iter().flatten().collect(),
-            ..survey
+            ..dry_run
         })
     }
 

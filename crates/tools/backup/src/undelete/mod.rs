@@ -32,7 +32,7 @@ use holdfast_wire::v1::BackupReadRequest;
 use parking_lot::Mutex;
 
 use crate::{Error, Result};
-pub use dry_run::{Deletion, Gap, Survey};
+pub use dry_run::{Deletion, DryRun, Gap};
 pub use timeline::TimeBounds;
 
 /// The deletions to undo.
@@ -42,7 +42,7 @@ pub enum Selection {
     At(BTreeMap<RangeId, BTreeSet<u64>>),
     /// Like `At`, for the revisions of one command that deleted all keys with the prefix, in one or
     /// more steps. This also tells the undelete that no such key was left after them.
-    Steps(BTreeMap<RangeId, BTreeSet<u64>>),
+    PrefixDeletion(BTreeMap<RangeId, BTreeSet<u64>>),
     /// Those at this revision of any range.
     AtEverywhere(u64),
     /// Those after these revisions of these ranges.

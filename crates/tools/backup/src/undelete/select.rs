@@ -87,7 +87,7 @@ impl Undelete<'_> {
             let earlier =
                 earlier.iter().filter(|earlier| coverage.span.contains(earlier.span.start));
             let mut sources: Vec<_> = earlier.flat_map(SpanCoverage::stored).collect();
-            let mut own = coverage.sources(matches!(selection, Selection::Steps(_)));
+            let mut own = coverage.sources(matches!(selection, Selection::PrefixDeletion(_)));
             if !sources.is_empty() {
                 own[0].continuity = Continuity::Gap(0);
             } else if coverage.timeline.since() >= coverage.timeline.upto(coverage.newest) {
@@ -131,7 +131,7 @@ impl Undelete<'_> {
         let previous = Incarnation { catalog, keyspace_id, backups: others };
         let is_other = !is_own_store || keyspace_id != self.keyspace.0;
         // Whether the selection consists of revisions of the current keyspace.
-        let is_noted = matches!(selection, Selection::Steps(_) | Selection::After(_));
+        let is_noted = matches!(selection, Selection::PrefixDeletion(_) | Selection::After(_));
         // A keyspace that was created again has a complete history of its own.
         let is_replaced = is_other
             && selected.since_wall_ms.is_some_and(|start_ms| start_ms < last.summary.wall_ms());
@@ -158,7 +158,7 @@ impl Undelete<'_> {
     async fn wanted(&self, selection: &Selection) -> Result<Vec<(RangeId, RangeSelection)>> {
         let points = current_points(&self.client, &self.prefix).await?;
         Ok(match selection {
-            Selection::At(revisions) | Selection::Steps(revisions) => {
+            Selection::At(revisions) | Selection::PrefixDeletion(revisions) => {
                 revisions.iter().try_for_each(|(range, of)| check_reached(&points, *range, of))?;
                 revisions
                     .iter()

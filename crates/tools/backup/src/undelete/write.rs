@@ -20,7 +20,7 @@ use super::dry_run::ranges_at_once;
 use super::finder::{DeletionFinder, Value};
 use super::sources::RangeSources;
 use super::timeline::SelectionMatch;
-use super::{Counts, Options, Survey, Undelete, empty_scan, serving_name};
+use super::{Counts, DryRun, Options, Undelete, empty_scan, serving_name};
 use crate::snapshot::detached;
 use crate::{Error, Result};
 
@@ -47,24 +47,24 @@ impl Undelete<'_> {
     ///
     /// # Panics
     /// If the dry run has a [gap that the options do not accept](DryRun::unaccepted_gap).
-    pub async fn restore(&self, survey: &Survey) -> Result<Counts> {
-        assert_eq!(survey.obstacle(), None, "an inexact result is the operator's choice");
+    pub async fn restore(&self, dry_run: &DryRun) -> Result<Counts> {
+        assert_eq!(dry_run.unaccepted_gap(), None, "an inexact result is the operator's choice");
         self.check_name().await?;
         let failure = Mutex::new(None);
         let mut ranges = Vec::new();
-        for range_sources in &survey.ranges {
+        for range_sources in &dry_run.ranges {
             // After a failure, the ranges in progress finish, so that their writes are counted.
             ranges.push(async {
                 let has_failed = failure.lock().is_some();
                 if !has_failed
-                    && let Err(error) = self.restore_range(range_sources, survey.options).await
+                    && let Err(error) = self.restore_range(range_sources, dry_run.options).await
                 {
                     failure.lock().get_or_insert(error);
                 }
             });
         }
         stream::iter(ranges)
-            .buffer_unordered(ranges_at_once(&survey.ranges)?)
+            .buffer_unordered(ranges_at_once(&dry_run.ranges)?)
             .collect::<()>()
             .await;
         failure.into_inner().map_or(Ok(()), Err)?;

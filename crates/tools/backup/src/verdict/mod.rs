@@ -25,7 +25,7 @@ use holdfast_model::{Span, Splits};
 use holdfast_wire::v1::{BackupSchedule, Keyspace};
 
 pub(crate) use self::state::{ClusterHistory, KeyspaceState, ResultState};
-use crate::catalog::{Catalog, Moment};
+use crate::catalog::{BackupCut, Catalog};
 use crate::format::{KeyspaceSummary, Manifest, Summary, format_time};
 use crate::merge::overlap;
 use crate::{Error, Result, tenants};
@@ -40,7 +40,7 @@ pub struct GapReport {
 /// One case of missing or outdated data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gap {
-    pub kind: Kind,
+    pub kind: GapKind,
     /// The description for the operator.
     pub text: String,
     /// The ID of the backup that has the missing data, if one does.
@@ -53,7 +53,7 @@ pub struct Gap {
 
 /// The kinds of gaps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum GapKind {
     /// No source has the data.
     Absent,
     /// A source has data that the result lacks, or a newer state of it.
@@ -94,7 +94,7 @@ pub(crate) async fn find_gaps(state: &ResultState, known_backups: &KnownBackups<
     {
         let (id, time) = (&backup.id, format_time(backup.wall_ms()));
         let text = format!("the cluster has lost changes that backup {id} of {time} has");
-        verdict.add(Gap { backup: Some(id.clone()), ..Gap::new(Kind::Outdated, text) });
+        verdict.add(Gap { backup: Some(id.clone()), ..Gap::new(GapKind::Outdated, text) });
     }
     // The backups to compare with, each with the keyspaces to compare.
     let comparisons = comparisons(state, known_backups, at_ms);
@@ -113,7 +113,7 @@ pub(crate) async fn find_gaps(state: &ResultState, known_backups: &KnownBackups<
     // An unreadable backup may be newer than the newest readable one with these keys.
     for own_keyspace in state.keyspaces.iter().filter(|one| !one.spans.is_empty()) {
         // Whether a backup has all keys of this keyspace, or is older than the keyspace.
-        let has_all = |backup_cut: &Moment<'_>| {
+        let has_all = |backup_cut: &BackupCut<'_>| {
             own_keyspace.prefix.starts_with(&backup_cut.backup.summary.scope.prefix)
                 && backup_cut.keyspaces().iter().any(|one| one.id == own_keyspace.settings.id)
                 || state.has_created_since(own_keyspace, *backup_cut)
@@ -127,7 +127,7 @@ pub(crate) async fn find_gaps(state: &ResultState, known_backups: &KnownBackups<
         .schedules
         .iter()
         .filter_map(|one| missing_from_store(known_backups, one, at_ms));
-    missing_from_store.for_each(|text| verdict.add(Gap::new(Kind::Outdated, text)));
+    missing_from_store.for_each(|text| verdict.add(Gap::new(GapKind::Outdated, text)));
     verdict
 }
 
@@ -145,7 +145,7 @@ impl GapReport {
     }
 
     /// Returns the first gap of a kind that the operator has not accepted.
-    pub fn first_unaccepted(&self, accepts: impl Fn(Kind) -> bool) -> Option<&Gap> {
+    pub fn first_unaccepted(&self, accepts: impl Fn(GapKind) -> bool) -> Option<&Gap> {
         self.gaps.iter().find(|gap| !accepts(gap.kind))
     }
 
@@ -155,7 +155,7 @@ impl GapReport {
     /// [`Error::Invalid`] with the gaps and the `remedy`.
     pub fn require(
         &self,
-        accepts: impl Fn(Kind) -> bool,
+        accepts: impl Fn(GapKind) -> bool,
         result: &str,
         remedy: &str,
     ) -> Result<()> {
@@ -167,14 +167,14 @@ impl GapReport {
 
 impl Gap {
     /// Returns a gap that refers to no backup.
-    pub fn new(kind: Kind, text: String) -> Self {
+    pub fn new(kind: GapKind, text: String) -> Self {
         Self { kind, text, backup: None, spans: Vec::new(), cause: None }
     }
 
     /// Returns the gap for a backup that cannot be read.
     pub fn unreadable(error: Error) -> Self {
         let text = format!("a backup that may have newer data cannot be used: {error}");
-        Self { cause: Some(error), ..Self::new(Kind::Unreadable, text) }
+        Self { cause: Some(error), ..Self::new(GapKind::Unreadable, text) }
     }
 }
 
@@ -183,18 +183,18 @@ fn comparisons<'a>(
     state: &ResultState,
     known_backups: &KnownBackups<'a>,
     at_ms: u64,
-) -> Vec<(Moment<'a>, Vec<&'a KeyspaceSummary>)> {
+) -> Vec<(BackupCut<'a>, Vec<&'a KeyspaceSummary>)> {
     let backups = known_backups.catalog.backups().iter();
     let current = backups.filter(|backup| backup.summary.lineage() >= state.lineage);
-    let moments = current.filter_map(|backup| {
+    let backup_cuts = current.filter_map(|backup| {
         let mut cuts = backup.summary.cuts.iter().filter(|cut| cut.wall_ms <= at_ms);
         // `defect!` is true only if a test enables the seeded bug: a cut that lacks a keyspace is
         // silently skipped.
         let cut = cuts.rfind(|cut| cut.lacking.is_empty() || !defect!(RESTORE_SKIPS_CUTS))?;
-        Some(Moment { backup, cut })
+        Some(BackupCut { backup, cut })
     });
-    let mut moments: Vec<_> = moments.collect();
-    moments.sort_by_key(|Moment { backup, cut }| {
+    let mut backup_cuts: Vec<_> = backup_cuts.collect();
+    backup_cuts.sort_by_key(|BackupCut { backup, cut }| {
         let time_ms = if at_ms < u64::MAX { cut.wall_ms } else { 0 };
         (backup.summary.lineage(), time_ms, backup.summary.rank())
     });
@@ -202,7 +202,7 @@ fn comparisons<'a>(
     let mut seen = BTreeSet::<(&str, &[u8])>::new();
     // Set at the newest cut of the whole cluster: the only keyspaces that older cuts can add to.
     let mut lacking: Option<&[String]> = None;
-    for backup_cut in moments.into_iter().rev() {
+    for backup_cut in backup_cuts.into_iter().rev() {
         let summary = &backup_cut.backup.summary;
         let prefix = &*summary.scope.prefix;
         let mut keyspaces = backup_cut.keyspaces();
@@ -228,7 +228,7 @@ fn comparisons<'a>(
 
 /// A cut in the store that the result is compared with.
 struct Comparison<'a> {
-    backup_cut: Moment<'a>,
+    backup_cut: BackupCut<'a>,
     manifest: &'a Manifest,
     state: &'a ResultState,
 }
@@ -283,7 +283,7 @@ impl Comparison<'_> {
         let summary = &self.backup_cut.backup.summary;
         let kind = if summary.is_salvage { "salvage" } else { "backup" };
         let text = format!("{kind} {} has {what}", summary.id);
-        Gap { backup: Some(summary.id.clone()), ..Gap::new(Kind::Outdated, text) }
+        Gap { backup: Some(summary.id.clone()), ..Gap::new(GapKind::Outdated, text) }
     }
 }
 

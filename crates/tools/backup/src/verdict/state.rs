@@ -24,8 +24,8 @@ use holdfast_env::defect;
 use holdfast_model::Span;
 use holdfast_wire::v1::{Keyspace, ListSchedulesResponse};
 
-use super::{Gap, GapReport, Kind};
-use crate::catalog::{Catalog, Moment};
+use super::{Gap, GapKind, GapReport};
+use crate::catalog::{BackupCut, Catalog};
 use crate::format::{Manifest, Summary};
 use crate::newest::Lineage;
 use crate::{Error, Snapshot};
@@ -76,7 +76,7 @@ pub(crate) struct ClusterHistory {
 
 impl ResultState {
     /// Returns the state of a cut, without its keyspaces and users.
-    pub fn of(Moment { backup, cut }: Moment<'_>) -> Self {
+    pub fn of(BackupCut { backup, cut }: BackupCut<'_>) -> Self {
         let summary = &backup.summary;
         Self {
             lineage: summary.lineage(),
@@ -119,10 +119,10 @@ impl ResultState {
             let fate = if is_held { "is taken from an earlier backup" } else { "is left out" };
             let why =
                 "it was unavailable at the cut, or was created, dropped or replaced around it";
-            verdict.add(Gap::new(Kind::Outdated, format!("keyspace {name:?} {fate}: {why}")));
+            verdict.add(Gap::new(GapKind::Outdated, format!("keyspace {name:?} {fate}: {why}")));
         }
         for what in &self.left_out {
-            verdict.add(Gap::new(Kind::Outdated, format!("this is left out: {what}")));
+            verdict.add(Gap::new(GapKind::Outdated, format!("this is left out: {what}")));
         }
         for KeyspaceState { settings, spans, .. } in &self.keyspaces {
             let absent = spans.iter().filter(|(_, revision)| revision.is_none());
@@ -130,7 +130,7 @@ impl ResultState {
             if !absent.is_empty() {
                 let (name, spans) = (&settings.name, absent.join(", "));
                 let text = format!("no source has the keys of keyspace {name:?} in {spans}");
-                verdict.add(Gap::new(Kind::Absent, text));
+                verdict.add(Gap::new(GapKind::Absent, text));
             }
         }
         verdict
@@ -147,7 +147,7 @@ impl ResultState {
     pub(super) fn has_created_since(
         &self,
         keyspace: &KeyspaceState,
-        backup_cut: Moment<'_>,
+        backup_cut: BackupCut<'_>,
     ) -> bool {
         let summary = &backup_cut.backup.summary;
         let ids = summary.keyspaces.iter().map(|one| &one.id).chain(&backup_cut.cut.lacking_ids);
@@ -158,7 +158,7 @@ impl ResultState {
     }
 
     /// Whether `backup_cut` has a later state of range 0.
-    pub(super) fn precedes(&self, backup_cut: Moment<'_>) -> bool {
+    pub(super) fn precedes(&self, backup_cut: BackupCut<'_>) -> bool {
         let summary = &backup_cut.backup.summary;
         let (own, other) = match self.cut_ms {
             Some(time_ms) => (time_ms, backup_cut.cut.wall_ms),

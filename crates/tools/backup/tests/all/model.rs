@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_backup::create::{Requested, Source};
+use holdfast_backup::create::{ResponseFuture, Source};
 use holdfast_client::Error;
 use holdfast_env::Clock;
 use holdfast_model::{LeaseId, NodeId, Revision, Span, position};
@@ -250,7 +250,7 @@ impl Model {
     fn respond<'a, T: Send + 'a>(
         &'a self,
         serve: impl FnOnce(&mut State, Duration) -> Result<T, Error> + Send + 'a,
-    ) -> Requested<'a, T> {
+    ) -> ResponseFuture<'a, T> {
         Box::pin(async move {
             tokio::time::sleep(Duration::from_millis(10)).await;
             let mut state = self.state.lock();
@@ -263,21 +263,21 @@ impl Model {
 }
 
 impl Source for Model {
-    fn read(&self, request: v1::BackupReadRequest) -> Requested<'_, v1::BackupReadResponse> {
+    fn read(&self, request: v1::BackupReadRequest) -> ResponseFuture<'_, v1::BackupReadResponse> {
         if request.salvage_node_id != 0 {
             return Box::pin(ready(self.state.lock().read(&request)));
         }
         self.respond(move |state, _| state.read(&request))
     }
 
-    fn cut(&self, request: v1::CutRequest) -> Requested<'_, v1::CutResponse> {
+    fn cut(&self, request: v1::CutRequest) -> ResponseFuture<'_, v1::CutResponse> {
         self.respond(move |state, now| Ok(state.cut(&request, now.as_millis() as u64)))
     }
 
     fn release_marks(
         &self,
         request: v1::ReleaseMarksRequest,
-    ) -> Requested<'_, v1::ReleaseMarksResponse> {
+    ) -> ResponseFuture<'_, v1::ReleaseMarksResponse> {
         self.respond(move |state, _| {
             state.release(&request.holder, request.retain_cut_id);
             Ok(v1::ReleaseMarksResponse {})
@@ -288,11 +288,11 @@ impl Source for Model {
     fn update_schedule(
         &self,
         _: v1::UpdateScheduleRequest,
-    ) -> Requested<'_, v1::UpdateScheduleResponse> {
+    ) -> ResponseFuture<'_, v1::UpdateScheduleResponse> {
         Box::pin(ready(Ok(Default::default())))
     }
 
-    fn list_schedules(&self) -> Requested<'_, v1::ListSchedulesResponse> {
+    fn list_schedules(&self) -> ResponseFuture<'_, v1::ListSchedulesResponse> {
         self.respond(|state, _| {
             let schedules = state.schedules.iter().map(|(name, one)| v1::BackupSchedule {
                 name: name.clone(),
@@ -306,24 +306,27 @@ impl Source for Model {
     fn claim_schedule(
         &self,
         request: v1::ClaimScheduleRequest,
-    ) -> Requested<'_, v1::ClaimScheduleResponse> {
+    ) -> ResponseFuture<'_, v1::ClaimScheduleResponse> {
         self.respond(move |state, now| state.claim(request, now))
     }
 
-    fn export_users(&self, _: v1::ExportUsersRequest) -> Requested<'_, v1::ExportUsersResponse> {
+    fn export_users(
+        &self,
+        _: v1::ExportUsersRequest,
+    ) -> ResponseFuture<'_, v1::ExportUsersResponse> {
         let users = self.state.lock().users;
         Box::pin(ready(Ok(v1::ExportUsersResponse { users, ..Default::default() })))
     }
 
-    fn current_map(&self) -> Requested<'_, v1::MapResponse> {
+    fn current_map(&self) -> ResponseFuture<'_, v1::MapResponse> {
         self.respond(|state, _| Ok(state.map()))
     }
 
-    fn map(&self) -> Requested<'_, v1::MapResponse> {
+    fn map(&self) -> ResponseFuture<'_, v1::MapResponse> {
         Box::pin(ready(Ok(self.state.lock().map())))
     }
 
-    fn status(&self, node: NodeId) -> Requested<'_, v1::StatusResponse> {
+    fn status(&self, node: NodeId) -> ResponseFuture<'_, v1::StatusResponse> {
         let replica = |(&range_id, &applied_index): (&u64, &u64)| v1::ReplicaStatus {
             range_id,
             applied_index,

@@ -85,7 +85,7 @@ async fn backup_that_was_deleted_by_hand_is_reported_during_the_retention_period
     for (wait, faults) in [(47 * HOUR, 1), (2 * HOUR, 0)] {
         sleep(wait).await;
         let plan = plan(&world, 48 * HOUR).await;
-        prune::carry_out(&world.catalog().await, &plan).await.unwrap();
+        prune::execute_plan(&world.catalog().await, &plan).await.unwrap();
         let report = verify(&world.catalog().await, &[], Depth::Quick, &()).await.unwrap();
         assert_eq!(report.faults.len(), faults);
     }
@@ -105,7 +105,7 @@ async fn interrupted_pruning_leaves_only_backups_that_restore() {
             left -= 1;
             (left < 0).then(|| (failed(name), false))
         }));
-        let done = prune::carry_out(&world.catalog().await, &plan(&world, HOUR).await).await;
+        let done = prune::execute_plan(&world.catalog().await, &plan(&world, HOUR).await).await;
         world.check_cuts().await;
         if done.is_ok() {
             break;
@@ -146,7 +146,7 @@ async fn only_old_leftovers_with_known_names_are_deleted() {
     }
     let plan = plan(&world, Duration::ZERO).await;
     assert_eq!(plan.leftovers, [(old, 3)]);
-    prune::carry_out(&world.catalog().await, &plan).await.unwrap();
+    prune::execute_plan(&world.catalog().await, &plan).await.unwrap();
     assert!(world.store.inner.objects() == before);
 }
 

@@ -65,7 +65,7 @@ async fn outages_of_store_and_cluster_lose_no_recorded_cut() {
     assert!(catalog.backups()[1].summary.cuts.len() >= 22);
     assert!(
         catalog.backups().last().unwrap().summary.wall_ms()
-            > catalog.moments()[0].cut.wall_ms + 3_900_000
+            > catalog.backup_cuts()[0].cut.wall_ms + 3_900_000
     );
     world.check_cuts().await;
     let events = world.events.0.lock();

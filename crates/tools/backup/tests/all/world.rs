@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_backup::catalog::{Catalog, Moment};
+use holdfast_backup::catalog::{BackupCut, Catalog};
 use holdfast_backup::create::{Event, Job, Observer, Options};
 use holdfast_backup::format::{Key, Scope, Summary, cluster_name};
-use holdfast_backup::store::{Listing, MemoryStore, Store, StoreError, Stored};
+use holdfast_backup::store::{Listing, MemoryStore, Store, StoreError, StoreFuture};
 use holdfast_backup::{Archive, Result};
 use holdfast_env::{Clock, Entropy};
 use holdfast_model::position;
@@ -113,19 +113,19 @@ impl World {
     /// Checks each recorded cut against the cluster's keys at that time, and returns their number.
     pub async fn check_cuts(&self) -> usize {
         let catalog = self.catalog().await;
-        for backup_cut in catalog.moments() {
+        for backup_cut in catalog.backup_cuts() {
             let mut expected = self.with(|state| state.cuts[&backup_cut.cut.wall_ms].clone());
             expected.retain(|name, _| !backup_cut.cut.lacking.contains(name));
             let prefix = &backup_cut.backup.summary.scope.prefix;
             expected.values_mut().for_each(|keys| keys.retain(|key, _| key.starts_with(prefix)));
             assert_eq!(restored(&catalog, backup_cut).await, expected, "{backup_cut:?}");
         }
-        catalog.moments().len()
+        catalog.backup_cuts().len()
     }
 }
 
 /// Returns the keys of each keyspace at `backup_cut`, by replaying all runs.
-pub async fn restored(catalog: &Catalog, backup_cut: Moment<'_>) -> BTreeMap<String, Keys> {
+pub async fn restored(catalog: &Catalog, backup_cut: BackupCut<'_>) -> BTreeMap<String, Keys> {
     let mut keyspaces = BTreeMap::new();
     for keyspace in backup_cut.keyspaces() {
         let resolved = catalog.resolve(backup_cut, keyspace.id).await.unwrap();
@@ -161,7 +161,7 @@ impl Store for Flaky {
         self.server.lock().clone()
     }
 
-    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Stored<'a, ()> {
+    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> StoreFuture<'a, ()> {
         match self.on_put.lock().as_mut().and_then(|trouble| trouble(name)) {
             None => self.inner.put(name, content),
             Some((error, false)) => Box::pin(ready(Err(error))),
@@ -171,7 +171,7 @@ impl Store for Flaky {
         }
     }
 
-    fn get<'a>(&'a self, name: &'a str, range: Range<u64>) -> Stored<'a, Bytes> {
+    fn get<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
         assert!(!range.is_empty());
         if let Some((error, _)) = self.on_get.lock().as_mut().and_then(|trouble| trouble(name)) {
             return Box::pin(ready(Err(error)));
@@ -183,11 +183,11 @@ impl Store for Flaky {
         })
     }
 
-    fn list<'a>(&'a self, directory: &'a str) -> Stored<'a, Listing> {
+    fn list<'a>(&'a self, directory: &'a str) -> StoreFuture<'a, Listing> {
         self.inner.list(directory)
     }
 
-    fn delete<'a>(&'a self, name: &'a str) -> Stored<'a, ()> {
+    fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()> {
         match self.on_delete.lock().as_mut().and_then(|trouble| trouble(name)) {
             None => self.inner.delete(name),
             Some((error, _)) => Box::pin(ready(Err(error))),

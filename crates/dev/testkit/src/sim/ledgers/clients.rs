@@ -20,12 +20,12 @@ use holdfast_checkers::replay::{
 };
 use holdfast_env::Clock;
 use holdfast_env::sim::Random;
-use holdfast_gateway::api::{Call, Get, Lock, Point, ReadLevel, ReadOptions};
+use holdfast_gateway::api::{CallContext, Get, HistoryPoint, Lock, ReadLevel, ReadOptions};
 use holdfast_gateway::auth::Identity;
 use holdfast_kv::{At, Envelope, EventKind, RevisionEvents};
 use holdfast_model::{LeaseId, RangeId, Revision};
 use holdfast_node::Node;
-use holdfast_replica::{Hosted, HubItem, ProposeError, Replica, WatchFilter};
+use holdfast_replica::{HostedReplica, HubItem, ProposeError, Replica, WatchFilter};
 use holdfast_runtime::{Deadline, sleep, timeout};
 use parking_lot::Mutex;
 use prost::Message;
@@ -55,20 +55,20 @@ const MEMBERSHIP_TAG: u8 = 0;
 
 impl Range {
     /// Returns the replica on `node` of the range that the keyspace was created with.
-    fn parent(&self, node: &Node) -> Option<Arc<Hosted>> {
+    fn parent(&self, node: &Node) -> Option<Arc<HostedReplica>> {
         let range = node.map().peek().lookup(&self.keyspace, 0).ok()?.id;
         node.registry().hosted().get(&range).cloned()
     }
 
     /// Returns the replica on `node` of the child, if it has its state.
-    fn seeded(&self, node: &Node) -> Option<Arc<Hosted>> {
+    fn seeded(&self, node: &Node) -> Option<Arc<HostedReplica>> {
         let hosted = self.may_split.then(|| node.registry().hosted())?;
         let mut own = hosted.values().filter(|hosted| hosted.descriptor.keyspace == self.keyspace);
         own.find(|hosted| hosted.replica.reader().lineage().birth.is_some()).cloned()
     }
 
     /// Returns the replica on `node` that has the keys.
-    fn hosted(&self, node: &Node) -> Option<Arc<Hosted>> {
+    fn hosted(&self, node: &Node) -> Option<Arc<HostedReplica>> {
         self.seeded(node).or_else(|| self.parent(node).filter(|hosted| !has_split(&hosted.replica)))
     }
 
@@ -106,7 +106,7 @@ impl Range {
     }
 
     /// Records the entries up to `last` that a replica has applied.
-    fn record_entries(&mut self, hosted: &Hosted, last: u64, seen: Duration) {
+    fn record_entries(&mut self, hosted: &HostedReplica, last: u64, seen: Duration) {
         let next = self.ledger.log.last_key_value().map_or(1, |(index, _)| index + 1);
         let applied = hosted.replica.reader().point().index.0.min(last);
         if applied < next {
@@ -333,7 +333,7 @@ impl Clients {
         let outside_of = || self.with(range, |range, _| range.outside_of(&self.process.node));
         let was_outside_of = outside_of();
         let deadline = Deadline::after(REQUEST_MAX);
-        let context = Call { identity: Identity::system(), deadline, direct: true };
+        let context = CallContext { identity: Identity::system(), deadline, direct: true };
         let (header, shown, now_ms, staleness) = if kind == mix::Read::Lock {
             let name = self.with(range, |range, random| range.mix.lock(random));
             let lock =
@@ -429,7 +429,8 @@ fn request(range: &Range, kind: mix::Read, random: &mut Random) -> Get {
             read.max_staleness = Some(Duration::from_millis(pick(random, &STALENESS_MS)));
         }
         mix::Read::AtLeast => {
-            read.min_points.push((RangeId(0), Point { revision: Revision(newest), clock_ms: 0 }));
+            read.min_points
+                .push((RangeId(0), HistoryPoint { revision: Revision(newest), clock_ms: 0 }));
         }
         mix::Read::Past => revision = Revision(recent(random, newest, 1 + newest / 2)),
     }

@@ -11,7 +11,7 @@ use holdfast_client::RecoveryPlan;
 use holdfast_journal::LogPosition;
 use holdfast_kv::{At, ScanRequest};
 use holdfast_model::{RangeId, Revision, Span, position};
-use holdfast_replica::Hosted;
+use holdfast_replica::HostedReplica;
 
 use super::clients::{History, KEY_BYTES, PREFIX};
 use super::replicas;
@@ -140,7 +140,7 @@ fn owner(cluster: &Cluster, key: &str) -> Result<RangeId, Violation> {
 }
 
 /// Returns the keys that a replica has applied, and those in the rest of its log if `with_log`.
-fn keys_of(hosted: &Hosted, with_log: bool) -> Result<BTreeSet<String>, Violation> {
+fn keys_of(hosted: &HostedReplica, with_log: bool) -> Result<BTreeSet<String>, Violation> {
     let failed = |error: &dyn std::fmt::Display| Violation(format!("{hosted:?}: {error}"));
     let text = |key: &[u8]| String::from_utf8_lossy(key).into_owned();
     let reader = hosted.replica.reader();

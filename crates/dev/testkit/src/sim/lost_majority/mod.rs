@@ -22,7 +22,7 @@ use holdfast_client::{Error, Unrecoverable};
 use holdfast_env::marks;
 use holdfast_env::sim::Random;
 use holdfast_model::{RangeId, Span, Splits};
-use holdfast_replica::{Hosted, MembershipInfo};
+use holdfast_replica::{HostedReplica, MembershipInfo};
 use holdfast_runtime::sleep;
 
 use self::clients::Clients;
@@ -183,7 +183,7 @@ fn members(cluster: &Cluster) -> impl Iterator<Item = usize> {
 }
 
 /// Returns the running replicas of `range` on the machines that belong to the cluster.
-fn replicas(cluster: &Cluster, range: RangeId) -> impl Iterator<Item = Arc<Hosted>> {
+fn replicas(cluster: &Cluster, range: RangeId) -> impl Iterator<Item = Arc<HostedReplica>> {
     let nodes = members(cluster).filter_map(|machine| cluster.node(machine));
     nodes.filter_map(move |node| node.registry().hosted().get(&range).cloned())
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, select};
 use holdfast_env::Clock;
-use holdfast_gateway::api::{ApiError, Call, Get, Write};
+use holdfast_gateway::api::{ApiError, CallContext, Get, Write};
 use holdfast_gateway::auth::Identity;
 use holdfast_kv::command::Delete;
 use holdfast_model::{ClusterMap, RangeId, position};
@@ -156,7 +156,7 @@ async fn attempt(
     process.brakes.pass().await;
     let gateway = process.node.gateway();
     let deadline = || Deadline::after(deadline);
-    let call = || Call { identity: Identity::system(), deadline: deadline(), direct: false };
+    let call = || CallContext { identity: Identity::system(), deadline: deadline(), direct: false };
     let keyspace = || keyspace.clone();
     let operation = Delete { key: key.clone().into(), ..Delete::default() }.into();
     gateway.write(&call(), Write { keyspace: keyspace(), operation, session: None }).await?;

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use holdfast_model::{ClusterMap, KeyspaceId, NodeId, RangeId, Revision, Span};
 use holdfast_node::Node;
-use holdfast_replica::{GroupId, Hosted};
+use holdfast_replica::{GroupId, HostedReplica};
 
 use crate::sim::cluster::{Cluster, Violation};
 use crate::sim::counts;
@@ -84,7 +84,7 @@ struct Host {
     machine: usize,
     wipes: u64,
     node: Arc<Node>,
-    hosted: Arc<BTreeMap<RangeId, Arc<Hosted>>>,
+    hosted: Arc<BTreeMap<RangeId, Arc<HostedReplica>>>,
 }
 
 impl Observer {
@@ -151,7 +151,7 @@ impl Observer {
         Ok(())
     }
 
-    fn check_child(&mut self, host: &Host, hosted: &Hosted) -> Result<(), String> {
+    fn check_child(&mut self, host: &Host, hosted: &HostedReplica) -> Result<(), String> {
         let group = hosted.group;
         let split = self.splits.entry(group.range).or_insert_with(|| Split::of(hosted));
         let life =
@@ -261,7 +261,7 @@ impl Observer {
 
     /// Compares a replica with its own records, and with others at the same index. Replicas that
     /// cannot be read are the matter of [`Cluster::states`].
-    fn compare(&mut self, hosted: &Hosted) -> Result<(), String> {
+    fn compare(&mut self, hosted: &HostedReplica) -> Result<(), String> {
         if is_empty_child(hosted) {
             return Ok(());
         }
@@ -279,7 +279,7 @@ impl Observer {
 }
 
 impl Split {
-    fn of(child: &Hosted) -> Self {
+    fn of(child: &HostedReplica) -> Self {
         Self {
             parent: RangeId(child.descriptor.parent_range_id),
             keyspace: child.range.keyspace,
@@ -303,7 +303,7 @@ impl Host {
 
 /// Whether a replica is the child of a split, and does not run with any state yet. Its engine may
 /// have switched to the seed already.
-pub(in crate::sim) fn is_empty_child(hosted: &Hosted) -> bool {
+pub(in crate::sim) fn is_empty_child(hosted: &HostedReplica) -> bool {
     hosted.descriptor.parent_range_id != 0 && hosted.range_config().is_none()
 }
 

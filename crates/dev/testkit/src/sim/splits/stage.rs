@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use holdfast_client::Client;
 use holdfast_model::{ClusterMap, RangeId};
-use holdfast_replica::Hosted;
+use holdfast_replica::HostedReplica;
 use holdfast_runtime::sleep;
 use parking_lot::Mutex;
 
@@ -208,8 +208,8 @@ pub(in crate::sim) fn request_split(
 /// Returns the running replicas that `is_wanted` selects, with their machines.
 pub(super) fn replicas(
     cluster: &Cluster,
-    is_wanted: impl Fn(&Hosted) -> bool,
-) -> Vec<(usize, Arc<Hosted>)> {
+    is_wanted: impl Fn(&HostedReplica) -> bool,
+) -> Vec<(usize, Arc<HostedReplica>)> {
     let mut found = Vec::new();
     for (machine, node) in (0..cluster.nodes()).filter_map(|m| Some((m, cluster.node(m)?))) {
         let hosted = node.registry().hosted();

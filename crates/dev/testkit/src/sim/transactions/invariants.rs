@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use holdfast_checkers::transactions::attempts::Attempts;
 use holdfast_kv::audit::{self, Applied};
-use holdfast_replica::Hosted;
+use holdfast_replica::HostedReplica;
 
 use crate::sim::cluster::{Cluster, Violation};
 use crate::sim::splits::is_empty_child;
@@ -90,7 +90,7 @@ impl Cluster {
         }
         self.transactions.next_poll = self.elapsed() + POLL_INTERVAL;
         // Replicas that cannot be read are the matter of `Cluster::states`.
-        let differs = |(_, hosted): &(usize, Arc<Hosted>)| {
+        let differs = |(_, hosted): &(usize, Arc<HostedReplica>)| {
             !is_empty_child(hosted)
                 && matches!(hosted.replica.reader().claims_match_stored_parts(), Ok(false))
         };
@@ -100,7 +100,7 @@ impl Cluster {
     }
 
     /// Returns the running replicas of the machines that belong to the cluster.
-    fn all_replicas(&self) -> impl Iterator<Item = (usize, Arc<Hosted>)> {
+    fn all_replicas(&self) -> impl Iterator<Item = (usize, Arc<HostedReplica>)> {
         let machines = (0..self.nodes()).filter(|machine| self.belongs(*machine));
         let nodes = machines.filter_map(|machine| Some((machine, self.node(machine)?)));
         nodes.flat_map(|(machine, node)| {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use holdfast_client::{Client, ClusterMap, NodeId, RangeId, Splits};
 use holdfast_node::versions::NEWEST;
-use holdfast_replica::Hosted;
+use holdfast_replica::HostedReplica;
 use holdfast_runtime::{net, sleep};
 use holdfast_testkit::sim::{
     Barrier, Cluster, LinkState, Options, Trace, Violation, id_of, scheduled,
@@ -276,7 +276,7 @@ fn range(cluster: &Cluster, key: Key) -> RangeId {
     map(cluster).lookup(BANK, key.position()).unwrap().id
 }
 
-pub fn replica(cluster: &Cluster, machine: usize, range: RangeId) -> Option<Arc<Hosted>> {
+pub fn replica(cluster: &Cluster, machine: usize, range: RangeId) -> Option<Arc<HostedReplica>> {
     cluster.node(machine)?.registry().hosted().get(&range).cloned()
 }
 

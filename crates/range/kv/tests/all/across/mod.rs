@@ -13,7 +13,7 @@ use crate::splits::range_with;
 use crate::world::World;
 
 /// Returns the compares and steps of `whole` that concern `span`.
-pub fn share_of(whole: &Txn, span: Span) -> Share {
+pub fn share_of(whole: &Txn, span: Span) -> TxnShare {
     let is_own = |step: &TxnStep| position_of(step).is_none_or(|at| span.contains(at));
     let own = |steps: &[TxnStep]| -> (Vec<u32>, Vec<TxnStep>) {
         (0..).zip(steps.iter().cloned()).filter(|(_, step)| is_own(step)).unzip()
@@ -22,7 +22,7 @@ pub fn share_of(whole: &Txn, span: Span) -> Share {
     let (failure_steps, failure) = own(&whole.failure);
     let mut txn = Txn { compares: whole.compares.clone(), success, failure };
     txn.compares.retain(|compare| span.contains(position(&compare.key)));
-    Share { txn, success_steps, failure_steps, defers_wide_reads: true }
+    TxnShare { txn, success_steps, failure_steps, defers_wide_reads: true }
 }
 
 fn position_of(step: &TxnStep) -> Option<u64> {

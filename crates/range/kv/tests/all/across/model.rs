@@ -44,7 +44,7 @@ impl Scene {
         self.write_others();
         let (whole, delay_ms) = (self.dice.txn(), self.dice.below(3) * 700);
         let vote = match prepare(&mut self.part, id, &whole) {
-            Err(Refusal::Claimed { by: 0, gives_way: true }) => return false,
+            Err(Refusal::Claimed { by: 0, must_abort: true }) => return false,
             vote => vote.expect("vote"),
         };
         self.write_others();

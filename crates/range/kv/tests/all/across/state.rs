@@ -16,7 +16,7 @@ fn split_waits_for_parts_and_copies_decisions() {
     let mut parent = range_with(Span::ALL);
     run(&mut parent, "prepare 1 then put:a=1; decide 2 1 yes then put:b=1");
     let planned = plan(&parent, 2);
-    assert_eq!(obstacle(&mut parent, &planned), SplitObstacle::Parts);
+    assert_eq!(obstacle(&mut parent, &planned), SplitObstacle::PreparedParts);
     finish(&mut parent, 1, None);
     let mut child = split(&mut parent, 2);
     assert_eq!(child.reader().decisions(), parent.reader().decisions());

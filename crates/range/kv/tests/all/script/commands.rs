@@ -111,13 +111,17 @@ fn commit_operation(command: &str, args: &[&str]) -> Operation {
     match command {
         "prepare" => Prepare { attempt: attempt(1), home: 0, share: share(1) }.into(),
         "decide" => {
-            let base = SpanPoint { revision: 7, ..SpanPoint::default() };
+            let base = RangeReadPoint { revision: 7, ..RangeReadPoint::default() };
             let votes = vec![Vote { holds: args[2] == "yes", base, ..Vote::default() }];
             let payload = Operation::Txn(txn(&args[3..])).payload_hash();
             Decide { attempt: attempt(int(args[1])), payload, share: share(3), votes }.into()
         }
         "replay" => {
-            let base = SpanPoint { revision: id, clock_ms: int(args[1]), ..SpanPoint::default() };
+            let base = RangeReadPoint {
+                revision: id,
+                clock_ms: int(args[1]),
+                ..RangeReadPoint::default()
+            };
             Replay { share: share(3), succeeded: args[2] == "then", base }.into()
         }
         "finish" => {

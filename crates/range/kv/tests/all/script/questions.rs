@@ -117,7 +117,7 @@ fn backup_answer(reader: &Reader, name: &str, args: &[&str]) -> Result<Vec<Strin
             let versions: Vec<String> = page.versions.iter().map(show).collect();
             vec![format!("backup {}..{} [{}]", page.since, page.upto, versions.join(" "))]
         }
-        "aged" => vec![match reader.revision_aged(int(args[0]), int(args[1]))? {
+        "aged" => vec![match reader.revision_at_age(int(args[0]), int(args[1]))? {
             Some(revision) => format!("revision {revision}"),
             None => "history has no times".into(),
         }],

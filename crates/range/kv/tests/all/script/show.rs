@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use holdfast_kv::command::{AuthPermission, Vote};
 use holdfast_kv::{
-    AuthResponse, Entry, Event, EventKind, LeaseInfo, LockStanding, LockState, Outcome, Previous,
-    Refusal, RevisionEvents, TxnOutcome, TxnResult,
+    AuthResponse, Entry, Event, EventKind, LeaseInfo, LockOwnerStatus, LockState, Outcome,
+    Previous, Refusal, RevisionEvents, TxnOutcome, TxnResult,
 };
 
 pub fn text(bytes: &Bytes) -> String {
@@ -69,7 +69,7 @@ pub fn outcome(outcome: &Outcome) -> String {
             filled(*suspended, cursor, revision.0, *is_empty)
         }
         Outcome::Noop => "nothing".into(),
-        Outcome::Refused(Refusal::Claimed { by, gives_way: true }) => format!("gives way to {by}"),
+        Outcome::Refused(Refusal::Claimed { by, must_abort: true }) => format!("gives way to {by}"),
         Outcome::Refused(Refusal::Claimed { by, .. }) => format!("waits for {by}"),
         Outcome::Refused(refusal) => format!("refused: {refusal}"),
     }
@@ -89,15 +89,15 @@ fn txn(txn: &TxnOutcome) -> String {
 }
 
 fn vote(vote: &Vote) -> String {
-    let [then, otherwise] = [true, false].map(|branch| vote.trial(branch).refusal());
+    let [then, otherwise] = [true, false].map(|branch| vote.dry_run(branch).refusal());
     format!("votes {} at {}, refusals {then:?} and {otherwise:?}", vote.holds, vote.base.revision)
 }
 
 fn lock_outcome(lock: &holdfast_kv::LockOutcome) -> String {
     let standing = match lock.standing {
-        LockStanding::Held { token } => format!("held token {token}"),
-        LockStanding::Waiting { ahead } => format!("waiting behind {ahead}"),
-        LockStanding::Absent => "absent".into(),
+        LockOwnerStatus::Held { token } => format!("held token {token}"),
+        LockOwnerStatus::Waiting { ahead } => format!("waiting behind {ahead}"),
+        LockOwnerStatus::Absent => "absent".into(),
     };
     let changed = if lock.changed { "" } else { " unchanged" };
     format!("{standing} until {}{changed}; {}", lock.expires_at_ms, self::lock(&lock.state))

@@ -9,9 +9,9 @@ use super::{HIGH, LOW, keys, keys_in, plan, propose, put, range_with, split, spl
 use crate::world::World;
 
 fn count(world: &mut World) {
-    let mut count = world.machine.count_live().expect("it lacks a count");
-    assert!(count.read_on(usize::MAX).expect("read"));
-    world.machine.end_count(&count);
+    let mut count = world.machine.start_live_count().expect("it lacks a count");
+    assert!(count.read_more(usize::MAX).expect("read"));
+    world.machine.finish_live_count(&count);
 }
 
 fn counted(world: &World) -> (usize, Precision) {
@@ -40,15 +40,15 @@ fn both_halves_are_exact_at_once_and_after_a_power_cut() {
             assert_eq!(counted(half), (keys(half).len(), precision));
         }
         let inherited = child.reader().live();
-        child.machine.forget_live();
+        child.machine.stop_live_count();
         count(&mut child);
         assert_eq!(child.reader().live(), inherited);
     }
-    let mut again = parent.machine.count_live().expect("the next split needs a count");
+    let mut again = parent.machine.start_live_count().expect("the next split needs a count");
     change(&mut parent);
     assert_eq!(counted(&parent), (keys(&parent).len(), Precision::Total));
-    assert!(again.read_on(usize::MAX).unwrap());
-    parent.machine.end_count(&again);
+    assert!(again.read_more(usize::MAX).unwrap());
+    parent.machine.finish_live_count(&again);
     let child = split(&mut parent, 5);
     for half in [&parent, &child] {
         assert_eq!(counted(half), (keys(half).len(), Precision::Halves));

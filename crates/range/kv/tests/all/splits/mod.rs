@@ -134,5 +134,5 @@ fn keys(world: &World) -> Vec<Bytes> {
 /// Returns the state hash and the digests of all parts.
 pub fn fingerprint(world: &World) -> (u64, Vec<u64>) {
     let hash = world.reader().state_hash().expect("hash");
-    (hash, world.machine.capture().read_on(usize::MAX).expect("read").expect("all is read"))
+    (hash, world.machine.capture().read_more(usize::MAX).expect("read").expect("all is read"))
 }

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use holdfast_kv::command::{LockAcquire, Mark, Renew, Suspend};
-use holdfast_kv::{At, Command, Limits, Lineage, LockStanding, Operation, SplitOrigin, validate};
+use holdfast_kv::{
+    At, Command, Limits, Lineage, LockOwnerStatus, Operation, SplitOrigin, validate,
+};
 use holdfast_model::limits::SPAN_WIDTH_MIN;
 use holdfast_model::{LogIndex, RangeId, ReplicaId, Revision, Term};
 
@@ -197,5 +199,5 @@ fn lock_keeps_its_queue_and_its_tokens_grow_in_the_child() {
     assert_eq!(parent.one(acquire("third")), wrong_span(2));
     child.clock_ms += 3_000;
     let Outcome::Lock(lock) = child.one(acquire("second")) else { panic!("refused") };
-    assert_eq!(lock.standing, LockStanding::Held { token: Revision(3) });
+    assert_eq!(lock.standing, LockOwnerStatus::Held { token: Revision(3) });
 }

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use holdfast_cluster::versions::{AnnouncedVersions, Versions};
-use holdfast_cluster::{Reachability, Slots};
+use holdfast_cluster::{Reachability, SnapshotSlots};
 use holdfast_env::lock::Mutex;
 use holdfast_env::{Clock, Entropy};
 use holdfast_gateway::monitoring::{Histogram, LinkFigures};
@@ -536,10 +536,10 @@ impl Transport {
     }
 
     /// Returns the snapshots that this node could begin to receive and to send now.
-    pub fn free_slots(&self) -> Slots {
+    pub fn free_slots(&self) -> SnapshotSlots {
         let snapshot_limits = &self.inner.snapshot_limits;
         let free = |slots: &Semaphore| u32::try_from(slots.available_permits()).unwrap_or(u32::MAX);
-        Slots {
+        SnapshotSlots {
             incoming: free(&snapshot_limits.receive_permits),
             outgoing: free(&snapshot_limits.send_permits),
         }

@@ -111,7 +111,7 @@ impl Peers for Transport {
     }
 
     /// Waits until this node may send one more snapshot.
-    fn snapshot_turn(&self) -> BoxFuture<'static, SnapshotPermit> {
+    fn acquire_snapshot_permit(&self) -> BoxFuture<'static, SnapshotPermit> {
         let slots = self.inner.snapshot_limits.send_permits.clone();
         Box::pin(async move {
             if slots.available_permits() == 0 {

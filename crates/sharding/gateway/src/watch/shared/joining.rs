@@ -29,7 +29,7 @@ use super::topic::Topic;
 use super::writer;
 use crate::auth::Identity;
 use crate::topology::{Locator, RangeSpan};
-use crate::types::{ApiError, Call, Header, Watch};
+use crate::types::{ApiError, CallContext, Header, Watch};
 use crate::watch::range_watcher::{RangeWatcher, is_stalled, open_local};
 use crate::watch::{CheckedWatch, OpenedSources, RangeStart, WatchService, open_watchers};
 use crate::watch_budget::WatchCharge;
@@ -57,7 +57,7 @@ pub(super) struct TopicMember {
 struct PendingSubscription {
     member: TopicMember,
     /// The identity and deadline with which buffers are opened.
-    call: Call,
+    call: CallContext,
     /// The ranges for which it has no buffer yet, with their start revisions.
     missing: Vec<RangeStart>,
     /// The ranges that it has joined, each with the header of the revision after which it begins.
@@ -67,7 +67,7 @@ struct PendingSubscription {
 /// Opens a watch that shares its sources with equal ones.
 pub(in crate::watch) async fn subscribe(
     service: &Arc<WatchService>,
-    call: &Call,
+    call: &CallContext,
     request: &Watch,
     checked: CheckedWatch,
 ) -> Result<OpenedSources, ApiError> {
@@ -95,9 +95,9 @@ pub(in crate::watch) async fn subscribe(
     Ok(OpenedSources { started, items: items.boxed() })
 }
 
-fn system_call(deadline: Deadline) -> Call {
+fn system_call(deadline: Deadline) -> CallContext {
     // `direct: false` allows forwarding to other nodes.
-    Call { identity: Identity::system(), deadline, direct: false }
+    CallContext { identity: Identity::system(), deadline, direct: false }
 }
 
 impl PendingSubscription {

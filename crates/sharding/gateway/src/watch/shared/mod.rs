@@ -41,7 +41,7 @@ use tokio::sync::Semaphore;
 
 use super::{CheckedWatch, WatchService};
 use crate::permissions::AllowedBy;
-use crate::types::{Call, Watch};
+use crate::types::{CallContext, Watch};
 pub(super) use joining::subscribe;
 use topic::{Topic, TopicKey};
 
@@ -107,7 +107,7 @@ impl Drop for WatchRegistration {
 /// it.
 pub(super) fn may_share(
     service: &WatchService,
-    call: &Call,
+    call: &CallContext,
     request: &Watch,
     checked: &CheckedWatch,
 ) -> bool {

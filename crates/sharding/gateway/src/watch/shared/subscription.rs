@@ -31,7 +31,7 @@ use tokio_stream::wrappers::WatchStream;
 use super::event_buffer::{LeaveReason, ReadResult};
 use super::joining::TopicMember;
 use crate::topology::RangeSpan;
-use crate::types::{Call, Header, Point};
+use crate::types::{CallContext, Header, HistoryPoint};
 use crate::watch::forwarded::broken;
 use crate::watch::range_watcher::{BATCH_BYTES, RangeItem, authorize_watch};
 
@@ -53,7 +53,7 @@ enum Signal {
 pub(super) struct Subscription {
     /// The watch's membership in its topic.
     member: TopicMember,
-    call: Call,
+    call: CallContext,
     ranges: Vec<RangeId>,
     /// The other reasons to wake the watch: a change of permissions, a progress request, or the
     /// progress timer. They are polled only once they have fired.
@@ -69,7 +69,7 @@ pub(super) struct Subscription {
 impl Subscription {
     pub fn new(
         member: TopicMember,
-        call: Call,
+        call: CallContext,
         ranges: Vec<RangeId>,
         progress: Option<Receiver<u64>>,
     ) -> Self {
@@ -102,7 +102,7 @@ impl Subscription {
         let here =
             topic.service.topology.local_voter(range).map(|replica| replica.reader().point());
         let (revision, clock_ms) = here.map_or((elsewhere, 0), |at| (at.revision, at.clock_ms));
-        topic.with(|state| state.request_progress(*id, range, Point { revision, clock_ms }));
+        topic.with(|state| state.request_progress(*id, range, HistoryPoint { revision, clock_ms }));
     }
 
     fn poll_item(&mut self, context: &mut Context<'_>) -> Poll<RangeItem> {

@@ -14,7 +14,7 @@ use holdfast_runtime::{sleep, timeout};
 use holdfast_wire::peer::v1 as peer;
 use tokio::sync::watch;
 
-use crate::api::{Call, Header, Items, Watch, WatchItem};
+use crate::api::{ApiStream, CallContext, Header, Watch, WatchItem};
 use crate::auth::Identity;
 use crate::convert;
 use crate::forward::ForwardSender;
@@ -90,7 +90,7 @@ impl Host {
 }
 
 struct Watcher {
-    items: Items<WatchItem>,
+    items: ApiStream<WatchItem>,
     token: Bytes,
 }
 
@@ -251,7 +251,7 @@ async fn revocation_that_only_the_source_knows_yet_ends_only_the_watch_of_that_u
     record.revision = 2;
     record.users[1].roles = record.users[0].roles.clone();
     gateway.shared.parts.roles.publish(Some(&record), 2);
-    let ben = Call { identity: Identity::named("ben"), ..call() };
+    let ben = CallContext { identity: Identity::named("ben"), ..call() };
     let mut revoked = gateway.watch(&ben, Watch { prefix: true, ..Watch::default() });
     assert!(matches!(revoked.next().await, Some(Ok(WatchItem::Created { .. }))));
     let mut allowed = Watcher::open(&gateway, Watch::default()).await;
@@ -265,5 +265,5 @@ async fn revocation_that_only_the_source_knows_yet_ends_only_the_watch_of_that_u
     let Some(Ok(WatchItem::Canceled { error, .. })) = revoked.next().await else {
         panic!("the watch continues")
     };
-    assert!(error.is_about_caller(), "{error}");
+    assert!(error.is_auth_failure(), "{error}");
 }

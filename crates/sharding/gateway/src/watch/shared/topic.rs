@@ -19,7 +19,7 @@ use holdfast_model::{RangeId, Revision};
 
 use super::event_buffer::{EventBuffer, ReadResult, Reader};
 use crate::topology::RangeSpan;
-use crate::types::Point;
+use crate::types::HistoryPoint;
 use crate::watch::WatchService;
 use crate::watch::range_watcher::Filter;
 
@@ -189,7 +189,7 @@ impl TopicState {
     }
 
     /// Requests a progress report for `watch` that reaches at least `point` of `range`.
-    pub fn request_progress(&mut self, watch: u64, range: RangeId, point: Point) {
+    pub fn request_progress(&mut self, watch: u64, range: RangeId, point: HistoryPoint) {
         for (id, buffer) in self.buffers.range_mut((range, 0)..=(range, u64::MAX)) {
             let Some(reader) = buffer.readers.get_mut(&watch) else { continue };
             // Repeated requests must not postpone the report.

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use holdfast_model::{NodeId, ReplicaId};
 use holdfast_placement::Membership;
 use holdfast_placement::recovery::{
-    Condition, EntryId, Fate, NodeFence, RangeRemains, RecoveryStep, Remnant, Situation, Survivor,
-    mended_records, next_unused, recovery_step,
+    Condition, EntryId, Fate, NodeFence, RangeRemains, RecoveryStep, RecoveryView,
+    RemainingReplica, Survivor, next_unused, recovery_step, repaired_records,
 };
 
 use super::raft::{Content, Replica};
@@ -40,7 +40,7 @@ pub enum NodeStep {
 struct Survey {
     attempt: u64,
     fence: Option<Fence>,
-    remnant: Option<Remnant>,
+    remnant: Option<RemainingReplica>,
     term: u64,
     highest_id: u64,
 }
@@ -76,10 +76,10 @@ impl World {
     fn survey(&self, id: NodeId) -> Survey {
         let node = &self.nodes[&id];
         let by_index = |last: EntryId| EntryId { index: last.index, ..EntryId::default() };
-        let remnant = |replica: &Replica| Remnant {
+        let remnant = |replica: &Replica| RemainingReplica {
             node: id,
             replica: replica.id,
-            condition: Condition::Sound,
+            condition: Condition::Usable,
             last: replica
                 .last()
                 .map(|e| if self.has(Flaw::SurvivorByIndex) { by_index(e) } else { e }),
@@ -152,7 +152,7 @@ impl World {
         let remain = |set: &BTreeSet<ReplicaId>| {
             2 * remains.replicas.iter().filter(|r| set.contains(&r.replica)).count() > set.len()
         };
-        let differs = |other: &Remnant| other.last.is_some() && other.membership != *own;
+        let differs = |other: &RemainingReplica| other.last.is_some() && other.membership != *own;
         let cases = [
             (Case::Lossless, is_lossless),
             (Case::SurvivorIsLearner, own.is_learner(survivor.replica)),
@@ -234,7 +234,7 @@ impl World {
                 replicas.into_iter().map(request).collect()
             }
             RecoveryStep::Recreate(_) => vec![self.recreate(own, term)],
-            RecoveryStep::Mend => self.mend(own, &range),
+            RecoveryStep::RepairMetadata => self.mend(own, &range),
         })
     }
 
@@ -249,7 +249,7 @@ impl World {
         {
             nodes.retain(|id, _| *id == survivor.node);
         }
-        recovery_step(&Situation {
+        recovery_step(&RecoveryView {
             attempt: own.attempt,
             nodes: &nodes,
             ranges: &[(RANGE, range.clone())].into(),
@@ -283,7 +283,7 @@ impl World {
         if !self.has(Flaw::RecordsNotMended) {
             let is_rolled_back = self.is_system_rolled_back;
             system.records =
-                mended_records(RANGE, range, &system.records, &own.lost, is_rolled_back);
+                repaired_records(RANGE, range, &system.records, &own.lost, is_rolled_back);
         }
         if let Fate::Forced(survivor) = range.fate() {
             let forced = range.replicas.iter().find(|r| r.replica == survivor.replica).unwrap();

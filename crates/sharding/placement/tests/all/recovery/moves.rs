@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use holdfast_model::{LogIndex, NodeId, ReplicaId};
 use holdfast_placement::{
-    self as placement, ClusterView, Decision, Leading, MoveStep, NodeState, Peer, Verdict, destroy,
-    may_create, plan_moves, step,
+    self as placement, ClusterView, Decision, DestroyVerdict, MoveInputs, MoveStep, NodeState,
+    Peer, destroy, may_create, plan_moves, step,
 };
 
 use super::raft::Replica;
@@ -61,7 +61,7 @@ impl World {
                 weight_changed_at: None,
                 maintained_until: None,
                 // The silence of a removed node is not measured.
-                silent_for: Duration::from_secs(u64::from(is_silent && !is_removed)),
+                unreachable_for: Duration::from_secs(u64::from(is_silent && !is_removed)),
                 is_heard_by_others: false,
                 stalled_for: Duration::ZERO,
                 predecessor: None,
@@ -77,7 +77,7 @@ impl World {
         ClusterView {
             nodes: self.nodes.keys().map(node).collect(),
             ranges: [(RANGE, range)].into(),
-            unfounded: Vec::new(),
+            unbootstrapped: Vec::new(),
             next_replica: ReplicaId(self.system.next_replica),
             dead_after: Duration::from_secs(1),
             now: Duration::ZERO,
@@ -100,7 +100,7 @@ impl World {
         if !membership.is_joint() && (term, membership.position) > (*known_term, known.position) {
             self.system.copy = (term, membership.clone());
         }
-        if !self.may_move(node) || matches!(next, MoveStep::Rest | MoveStep::Wait(_)) {
+        if !self.may_move(node) || matches!(next, MoveStep::Idle | MoveStep::Wait(_)) {
             return;
         }
         self.note(format_args!("leader {node}: {next:?}"));
@@ -129,11 +129,11 @@ impl World {
                 applied: LogIndex(matched.map_or(0, |count| *count as u64)),
                 is_created: self.replica(*host).is_some_and(|replica| replica.id == *id),
                 has_slot: true,
-                has_room: true,
+                has_disk_space: true,
             };
             (*id, peer)
         };
-        step(&Leading {
+        step(&MoveInputs {
             replica: leader.id,
             membership: leader.membership(),
             is_committed: true,
@@ -149,7 +149,7 @@ impl World {
     /// Carries out a step that proposes no membership.
     fn act(&mut self, step: MoveStep, position: LogIndex) {
         match step {
-            MoveStep::HandOver(successor) => {
+            MoveStep::TransferLeadership(successor) => {
                 let hosts = |node: &NodeId| self.replica(*node).is_some_and(|r| r.id == successor);
                 if let Some(host) = self.nodes.keys().copied().find(hosts) {
                     self.campaign(host);
@@ -164,7 +164,7 @@ impl World {
                     }
                 }
             }
-            MoveStep::Condemn(id) => {
+            MoveStep::MarkRemoved(id) => {
                 self.system.records.replicas.get_mut(&id).unwrap().removed_at = Some(position);
             }
             MoveStep::EndMove => self.system.records.planned_move = None,
@@ -180,7 +180,8 @@ impl World {
         }
         let is_condemned = |(id, record): &(&ReplicaId, &placement::ReplicaRecord)| {
             let own = self.replica(node).filter(|replica| replica.id == **id);
-            destroy(node, **id, record, own.map(Replica::committed_membership)) == Verdict::Destroy
+            destroy(node, **id, record, own.map(Replica::committed_membership))
+                == DestroyVerdict::Destroy
         };
         let records = self.system.records.replicas.iter();
         let condemned: BTreeSet<_> = records.filter(is_condemned).map(|(id, _)| *id).collect();
