@@ -438,8 +438,9 @@ impl Ticket {
     /// which they were numbered. The lowest of their watermarks holds in every range.
     ///
     /// `None` if there is no ticket, if the identities differ, or if that watermark is too low:
-    /// * A range stores the results from the watermark on, at most [`SESSION_UNACKNOWLEDGED_MAX`], and
-    ///   rejects further operations. It cannot have more results than numbers were assigned since.
+    /// * A range stores the results from the watermark on, at most [`SESSION_UNACKNOWLEDGED_MAX`],
+    ///   and rejects further operations. It cannot have more results than numbers were assigned
+    ///   since.
     /// * An abandoned operation must not overwrite these, so its number must be below the
     ///   watermark.
     pub(crate) fn shared_tag<'t>(

@@ -9,8 +9,8 @@ use holdfast_kv::{LiveCount, StateMachine};
 use crate::replica::Replica;
 
 impl Replica {
-    /// Begins to count the live data; see [`StateMachine::start_live_count`]. `None` if it is counted
-    /// already, or if the replica has no configuration yet or has stopped.
+    /// Begins to count the live data; see [`StateMachine::start_live_count`]. `None` if it is
+    /// counted already, or if the replica has no configuration yet or has stopped.
     pub fn start_live_count(&self) -> Option<LiveCount> {
         self.inner.state.with(StateMachine::start_live_count).ok().flatten()
     }

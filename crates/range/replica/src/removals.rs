@@ -11,7 +11,8 @@
 //! * Deleting a key interval counts as many keys as such deletions have removed lately.
 //! * An etcd transaction whose limit on deleted keys was raised counts that limit, `bulk_keys_max`.
 //! * A step of two-phase commit counts like an interval if this range's steps of the transaction,
-//!   its `TxnShare`, delete one. `PreparedParts` holds the prepared shares until `Finish` runs them.
+//!   its `TxnShare`, delete one. `PreparedParts` holds the prepared shares until `Finish` runs
+//!   them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

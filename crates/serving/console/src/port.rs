@@ -146,8 +146,8 @@ async fn serve_connection(
 ) -> hyper::Result<()> {
     let connection_info = stream.info();
     let service = service_fn(move |request: hyper::Request<Incoming>| {
-        // If the request is rejected early, `DrainingBody` still drains its body, so that the client
-        // gets the response instead of a connection reset.
+        // If the request is rejected early, `DrainingBody` still drains its body, so that the
+        // client gets the response instead of a connection reset.
         let request = DrainingBody::wrap(request);
         pages.respond(request.map(|body| Body::new(TimedBody::of(body))), connection_info.clone())
     });

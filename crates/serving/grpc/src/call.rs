@@ -1,11 +1,12 @@
 //! The start and end of every gRPC request.
 //!
-//! At the start, the request's metadata becomes the gateway's [`CallContext`]: the caller's identity and
-//! the deadline. At the end, the result is counted in the metrics and converted for tonic.
+//! At the start, the request's metadata becomes the gateway's [`CallContext`]: the caller's
+//! identity and the deadline. At the end, the result is counted in the metrics and converted for
+//! tonic.
 //!
-//! The *gateway* is the part of a node that routes requests to replicas. `response_deadline` sets the
-//! deadline slightly before the caller's, so that an error still arrives in time. A *tenant* is an
-//! etcd keyspace with its own CA.
+//! The *gateway* is the part of a node that routes requests to replicas. `response_deadline` sets
+//! the deadline slightly before the caller's, so that an error still arrives in time. A *tenant* is
+//! an etcd keyspace with its own CA.
 
 use std::time::Duration;
 
@@ -31,7 +32,8 @@ static TIMEOUT_HEADER: HeaderName = HeaderName::from_static("grpc-timeout");
 const TIMEOUT_DIGITS_MAX: usize = 8;
 
 impl Service {
-    /// Builds the [`CallContext`] of a request. A `direct` request is not forwarded to another node.
+    /// Builds the [`CallContext`] of a request. A `direct` request is not forwarded to another
+    /// node.
     pub(super) fn call<T>(
         &self,
         request: &Request<T>,
@@ -47,8 +49,8 @@ impl Service {
         })
     }
 
-    /// Builds the [`CallContext`] of a request that waits for as long as its caller does. Neither the
-    /// default deadline nor the maximum applies to it.
+    /// Builds the [`CallContext`] of a request that waits for as long as its caller does. Neither
+    /// the default deadline nor the maximum applies to it.
     pub(super) fn waiting_call<T>(&self, request: &Request<T>) -> Result<CallContext, ApiError> {
         let deadline = response_deadline(timeout(request.metadata())?.unwrap_or(Duration::MAX));
         Ok(CallContext { deadline, ..self.call(request, false)? })

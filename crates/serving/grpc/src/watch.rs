@@ -6,8 +6,8 @@
 //! client's pace. So memory stays bounded. Only small responses queue up: a large one is the only
 //! response in memory until it has been sent.
 //!
-//! The `Gateway` routes requests to *ranges* (shards), and a `CallContext` is the caller's identity and
-//! deadline. A watch yields *items*, such as its creation, events, or a *progress* report: the
+//! The `Gateway` routes requests to *ranges* (shards), and a `CallContext` is the caller's identity
+//! and deadline. A watch yields *items*, such as its creation, events, or a *progress* report: the
 //! revision up to which everything was delivered.
 
 use std::collections::BTreeMap;

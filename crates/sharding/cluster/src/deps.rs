@@ -6,10 +6,10 @@
 //! its Raft group, node 1 destroys it (`LocalReplicas`).
 //!
 //! A *range* is a shard that one Raft group replicates, and *range 0* stores the cluster's
-//! metadata. `HostedReplica` is a running replica on this node, and a `GroupId` names a range and one of
-//! its replicas. The *journal* is the write-ahead log that holds the Raft logs of all of them. The
-//! *cluster map* lists the nodes, ranges and replicas. The *cluster version* determines which
-//! formats and features the nodes use.
+//! metadata. `HostedReplica` is a running replica on this node, and a `GroupId` names a range and
+//! one of its replicas. The *journal* is the write-ahead log that holds the Raft logs of all of
+//! them. The *cluster map* lists the nodes, ranges and replicas. The *cluster version* determines
+//! which formats and features the nodes use.
 //!
 //! A *recovery* overrides Raft after a range has permanently lost its majority. The remaining nodes
 //! report their replicas (*survey*), stop exchanging that range's Raft messages (*hold*), and make

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use holdfast_env::sim::{Effect, Fault, Operation, Random, SimDisk};
 use holdfast_env::{Disk, OpenMode};
-use holdfast_lsm::{StagingOutcome, Staging};
+use holdfast_lsm::{Staging, StagingOutcome};
 
 use crate::camera::KEEP_PERCENT;
 use crate::campaign::Sums;

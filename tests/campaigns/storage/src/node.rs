@@ -12,11 +12,12 @@ use bytes::Bytes;
 use holdfast_env::Disk;
 use holdfast_env::sim::{Random, SimClock, SimDisk, SimEntropy, SimTime};
 use holdfast_journal::{
-    DurableCallback, Entry, Error as JournalError, GroupId, Journal, JournalOptions, LogPosition, Step, Writer,
+    DurableCallback, Entry, Error as JournalError, GroupId, Journal, JournalOptions, LogPosition,
+    Step, Writer,
 };
 use holdfast_lsm::{
-    StagingOutcome, DurablePositionFn, Engine, EngineOptions, Error as EngineError, Job, Shared, SharedOptions,
-    Staging,
+    DurablePositionFn, Engine, EngineOptions, Error as EngineError, Job, Shared, SharedOptions,
+    Staging, StagingOutcome,
 };
 use holdfast_model::{RangeId, ReplicaId, Revision};
 

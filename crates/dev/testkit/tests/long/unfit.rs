@@ -103,7 +103,8 @@ fn a_replica_whose_log_stands_still_on_a_full_disk_is_replaced() {
     });
 }
 
-/// Makes the flushes of a leader fail with `fault` for a while, on disks that all have `space_level`.
+/// Makes the flushes of a leader fail with `fault` for a while, on disks that all have
+/// `space_level`.
 fn fail_flushes(cluster: &mut Cluster, fault: Fault, space_level: Room) -> Result<(), Violation> {
     let followers = followers(cluster)?;
     let leader = (0..cluster.nodes()).find(|one| !followers.contains(one)).expect("one leads");

@@ -201,6 +201,6 @@ mod tests {
         let count = reader.count_keys(&view, &"a".into(), &Bytes::new(), usize::MAX);
         machine.replaced().unwrap();
 
-        assert_eq!(reader.confirmed(view.config, count).unwrap(), (1, None));
+        assert_eq!(reader.unless_epoch_changed(view.config, count).unwrap(), (1, None));
     }
 }

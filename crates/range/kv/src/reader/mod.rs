@@ -614,7 +614,7 @@ impl Reader {
 
     /// Returns what was read with `config`, if the range still has its span. A span is published
     /// before the engine may drop anything outside it, and withdrawn before a snapshot arrives.
-    fn confirmed<T>(&self, config: RangeConfig, read: Result<T>) -> Result<T> {
+    fn unless_epoch_changed<T>(&self, config: RangeConfig, read: Result<T>) -> Result<T> {
         let found = read?;
         let metadata = self.shared.metadata.load();
         let epoch = metadata.config.as_ref().map_or(RangeEpoch(0), |now| now.epoch);

@@ -1,8 +1,8 @@
 //! Fetches a report from every node for the console: its status, hot keys and replica moves.
 //!
 //! Requests go to the client port of each node. If that fails, the status is fetched over the peer
-//! port instead. This node's own report comes from its [`Gateway`], the request router. A [`CallContext`]
-//! carries the caller's identity and deadline.
+//! port instead. This node's own report comes from its [`Gateway`], the request router. A
+//! [`CallContext`] carries the caller's identity and deadline.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;

@@ -430,7 +430,7 @@ mod tests {
             let prefix = [&[0][..], &(message.len() as u32).to_be_bytes()].concat();
             let parts = stream::iter([Ok(prefix.into()), Ok(message.into())]).boxed();
             let held = ResponseReservation::of(room.try_acquire_owned().unwrap()).keep(1);
-            let reply = Reply::<()>::Long(LongMessages::new(parts, held)).into_response(drop);
+            let reply = Reply::<()>::Streamed(LongMessages::new(parts, held)).into_response(drop);
             let mut response = Response::new(Body::empty());
             *response.extensions_mut() = reply.into_parts().2;
             response

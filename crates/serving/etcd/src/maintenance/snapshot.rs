@@ -129,8 +129,8 @@ impl Snapshot {
 /// A snapshot's share of `admission.node_bytes_max`, which is returned when this is dropped.
 struct SnapshotMemory {
     budget: ReceiveBudget,
-    /// The reservation in `budget`. An `ReceiveReservation` usually accounts for a request that is being
-    /// received.
+    /// The reservation in `budget`. An `ReceiveReservation` usually accounts for a request that is
+    /// being received.
     taken: ReceiveReservation,
     bytes: usize,
 }

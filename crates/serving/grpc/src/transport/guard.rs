@@ -8,8 +8,8 @@
 //! Invariants:
 //! * No part of an over-long message is buffered.
 //! * The received parts of long messages count against the node's memory budget for incoming
-//!   requests ([`ReceiveBudget`]). Links may be slow, so a slow message is aborted only when that budget
-//!   runs low.
+//!   requests ([`ReceiveBudget`]). Links may be slow, so a slow message is aborted only when that
+//!   budget runs low.
 
 use std::convert::Infallible;
 use std::pin::Pin;

@@ -1,5 +1,5 @@
-//! Implements [`PeerTransport`], through which the control loops of `holdfast-cluster` read the state
-//! of the peers and send them administrative requests.
+//! Implements [`PeerTransport`], through which the control loops of `holdfast-cluster` read the
+//! state of the peers and send them administrative requests.
 //!
 //! A method that returns [`PendingResponse`] fails at once if the request cannot be sent. Otherwise
 //! it returns the future of the response.

@@ -6,8 +6,8 @@
 //! operator. A *range* is a shard, and a [`GroupId`] identifies one replica of it.
 //!
 //! The *journal* is the write-ahead log that holds the Raft logs of all replicas of the node. The
-//! `Registry` holds those replicas, and `HostedReplica` is one that was opened. The *map* is the node's
-//! cached list of nodes and ranges.
+//! `Registry` holds those replicas, and `HostedReplica` is one that was opened. The *map* is the
+//! node's cached list of nodes and ranges.
 //!
 //! Invariants:
 //! * A directory with the file `FORKED` is deleted only by the operator, not when its replica is

@@ -2,8 +2,8 @@
 //!
 //! The `Registry` holds this node's replicas, each of which is a copy of one *range* (shard). A
 //! [`GroupId`] identifies a replica, its *descriptor* is the stored description from which it is
-//! opened, and [`HostedReplica`] is a running one. The *journal*, the shared write-ahead log, lists all
-//! replicas of the node. A replica that is *retired* counts as corrupt, and never runs again.
+//! opened, and [`HostedReplica`] is a running one. The *journal*, the shared write-ahead log, lists
+//! all replicas of the node. A replica that is *retired* counts as corrupt, and never runs again.
 //!
 //! Invariant: a replica that cannot be opened because the disk is full, or because there is no file
 //! descriptor left, is intact. It is opened later, and never reported as corrupt: the cluster would

@@ -9,8 +9,8 @@
 //! For example, a range had replicas on nodes 1, 2 and 3, and nodes 2 and 3 are lost. Node 1 holds
 //! its replica and then forces it. The replica elects itself, and the cluster adds new followers.
 //!
-//! The `Registry` holds this node's replicas. A `GroupId` identifies one, and `HostedReplica` is a running
-//! one. The recovery's *plan* for a range arrives as a `ForcedRange` or an `EmptyRange`.
+//! The `Registry` holds this node's replicas. A `GroupId` identifies one, and `HostedReplica` is a
+//! running one. The recovery's *plan* for a range arrives as a `ForcedRange` or an `EmptyRange`.
 //!
 //! Forcing also appends commands. The last one, `Advance`, raises the range's revision to a
 //! *floor*, so that revisions which clients have seen are not used again. Before it, `Configure`

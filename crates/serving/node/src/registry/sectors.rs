@@ -2,8 +2,8 @@
 //! them. A leader that needs such a sector transfers its leadership.
 //!
 //! A *range* is a shard with its own Raft group. The `Registry` holds this node's replicas, a
-//! `HostedReplica` is one that is running, and a `GroupId` is a range ID with a replica ID. In a split,
-//! the *parent* is the replica that passes half of its data to a new one.
+//! `HostedReplica` is one that is running, and a `GroupId` is a range ID with a replica ID. In a
+//! split, the *parent* is the replica that passes half of its data to a new one.
 //!
 //! Invariant: a bad sector never stops a replica. A node cannot know whether the other voters are
 //! able to continue without it, so the replica votes until a membership change removes it.

@@ -5,10 +5,10 @@
 //! range. When the parent applies the split, it hands the upper half of its data to the child. This
 //! module stops the child, installs that seed, and starts the child again.
 //!
-//! A *range* is a shard, and its *epoch* rises with each split. [`SeedAttempt`] is one attempt to seed
-//! a child, and [`InheritedState`] is the state besides data that the child inherits, such as its
-//! parent's clock. The *journal* holds the Raft logs of all replicas. A `GroupId` identifies one
-//! replica, and a *retired* replica never runs again.
+//! A *range* is a shard, and its *epoch* rises with each split. [`SeedAttempt`] is one attempt to
+//! seed a child, and [`InheritedState`] is the state besides data that the child inherits, such as
+//! its parent's clock. The *journal* holds the Raft logs of all replicas. A `GroupId` identifies
+//! one replica, and a *retired* replica never runs again.
 //!
 //! `defect!(NAME)` is true only if a test enables that seeded bug, and `stall_point` pauses only in
 //! tests. The bugs are: a child that is still opening is skipped (`CLOSED_CHILD_SKIPPED`), a child

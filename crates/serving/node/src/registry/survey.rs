@@ -4,8 +4,9 @@
 //!
 //! A replica is *running*, *closed* (it exists but does not run now), or *retired* (it has lost
 //! data). It is *held* while the node drops its Raft messages for the recovery, and *suspended*
-//! while its range rejects clients. The `Registry` manages this node's replicas, and `HostedReplica` is a
-//! running one. A replica's *descriptor* is the metadata that it was created with.
+//! while its range rejects clients. The `Registry` manages this node's replicas, and
+//! `HostedReplica` is a running one. A replica's *descriptor* is the metadata that it was created
+//! with.
 
 use std::collections::BTreeSet;
 

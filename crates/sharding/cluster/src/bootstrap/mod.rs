@@ -725,6 +725,6 @@ mod tests {
             let value = NodeRecord { node, joined_at_ms, ..NodeRecord::default() };
             records.nodes.insert(id, Versioned { value, revision: 1 });
         }
-        assert_eq!(founders(&records), ["n1", "n2"]);
+        assert_eq!(initial_addresses(&records), ["n1", "n2"]);
     }
 }

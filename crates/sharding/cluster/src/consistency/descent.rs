@@ -2,8 +2,8 @@
 //!
 //! A *digest* is the hashes of the top-level subtrees of a replica's data. Each replica still holds
 //! the state that was compared. The search descends the Merkle trees of those states, into the
-//! subtrees whose hashes differ. [`holdfast_kv::MerkleDiff`] chooses each `Level`, a request for the
-//! children of some subtrees, and this module sends it. The check's *verdict* on which replicas
+//! subtrees whose hashes differ. [`holdfast_kv::MerkleDiff`] chooses each `Level`, a request for
+//! the children of some subtrees, and this module sends it. The check's *verdict* on which replicas
 //! differ does not depend on the result, so a failure only leaves the records unlisted.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -8,8 +8,8 @@
 //! If they differ between replicas, further requests read one level of the state's Merkle tree at a
 //! time, to locate the records that differ.
 //!
-//! A consistency check compares the replicas of one *range* (shard). `HostedReplica` is a replica on this
-//! node, and a `Digester` hashes a captured state in steps.
+//! A consistency check compares the replicas of one *range* (shard). `HostedReplica` is a replica
+//! on this node, and a `Digester` hashes a captured state in steps.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;

@@ -10,8 +10,8 @@
 //!
 //! A parent that cannot seed its child is a problem of its node, whether or not it leads.
 //!
-//! A *range* is a shard, and its *span* is the interval of key hashes that it owns. `HostedReplica` is a
-//! replica that runs on this node, and the `registry` lists them.
+//! A *range* is a shard, and its *span* is the interval of key hashes that it owns. `HostedReplica`
+//! is a replica that runs on this node, and the `registry` lists them.
 
 use std::time::Duration;
 

@@ -3,9 +3,9 @@
 //! A range with a voter on this node is judged by that replica. Any other range is judged by the
 //! cluster map and by what its nodes report about their connections and disks.
 //!
-//! A range is a shard, and range 0 stores the cluster's metadata. `HostedReplica` is a replica on this
-//! node. `fitness` tracks the connections and disks of all nodes, and a `View` is their state at
-//! one moment. `Room` is the level of a node's free disk space.
+//! A range is a shard, and range 0 stores the cluster's metadata. `HostedReplica` is a replica on
+//! this node. `fitness` tracks the connections and disks of all nodes, and a `View` is their state
+//! at one moment. `Room` is the level of a node's free disk space.
 
 use std::collections::BTreeSet;
 

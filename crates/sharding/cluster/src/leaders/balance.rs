@@ -14,8 +14,8 @@
 //! * `balance_leaders` is off, and it has no obstacle that the target lacks;
 //! * an operator has placed it by hand (*pinned* it), and no drain or fault forces it to move.
 //!
-//! `HostedReplica` is a replica on this node, and `Records` is this node's copy of the cluster's metadata.
-//! `fitness` is its knowledge of the disks and connections of all nodes.
+//! `HostedReplica` is a replica on this node, and `Records` is this node's copy of the cluster's
+//! metadata. `fitness` is its knowledge of the disks and connections of all nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

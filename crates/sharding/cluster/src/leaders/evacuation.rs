@@ -3,8 +3,8 @@
 //! A leader that is slow, cannot write or cannot be reached stalls its range, whereas a follower
 //! with the same fault does not.
 //!
-//! A fault is an `Obstacle`, such as a full disk. `HostedReplica` is a replica on this node, and a range
-//! is the shard that it replicates. The `ranking` orders the reachable nodes by their faults.
+//! A fault is an `Obstacle`, such as a full disk. `HostedReplica` is a replica on this node, and a
+//! range is the shard that it replicates. The `ranking` orders the reachable nodes by their faults.
 //! `better_voters` returns the voters that lack a fault of this node, each with that fault, the
 //! best first. *Balancing* is the routine transfer of leaderships that evens out the load.
 

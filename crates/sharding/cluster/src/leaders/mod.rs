@@ -7,8 +7,8 @@
 //!
 //! # Terms
 //!
-//! * A *range* is a shard with its own Raft group, and `HostedReplica` is its replica on this node. The
-//!   *cluster map* lists all ranges and their replicas.
+//! * A *range* is a shard with its own Raft group, and `HostedReplica` is its replica on this node.
+//!   The *cluster map* lists all ranges and their replicas.
 //! * An [`Obstacle`] is a reason why a node should rather not lead. It is either the operator's
 //!   wish, such as a drain (moving all replicas off it), or a *fault*, such as a full disk or a
 //!   poor connection.

@@ -5,9 +5,9 @@
 //! the transfer, the new leader *pins* its leadership, so that the balancer, which spreads leaders
 //! over the nodes, does not undo it. A drain or a fault of the node overrides the pin.
 //!
-//! A *range* is a shard, and `HostedReplica` is its replica on this node. In the `context`, `own` is this
-//! node's identity, `registry` lists its replicas, and `map` is its cached list of all ranges and
-//! their leaders.
+//! A *range* is a shard, and `HostedReplica` is its replica on this node. In the `context`, `own`
+//! is this node's identity, `registry` lists its replicas, and `map` is its cached list of all
+//! ranges and their leaders.
 //!
 //! Invariants:
 //! * A transfer succeeds only if the node that it returns has led the range during the request. A
@@ -307,8 +307,7 @@ mod tests {
 
     use super::*;
 
-    const FOLLOWER: LeaderInfo =
-        LeaderInfo { role: Role::MetadataWatcher, leader: None, term: Term(2) };
+    const FOLLOWER: LeaderInfo = LeaderInfo { role: Role::Follower, leader: None, term: Term(2) };
     const LEADER: LeaderInfo = LeaderInfo { role: Role::Leader, ..FOLLOWER };
 
     #[test]

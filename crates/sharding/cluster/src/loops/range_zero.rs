@@ -190,7 +190,11 @@ impl RangeZero {
 /// Implements methods of [`Kv`] that the code under test must not call.
 macro_rules! never_called {
     ($($name:ident($request:ty) -> $value:ty;)*) => {
-        $(fn $name<'a>(&'a self, _: &'a CallContext, _: $request) -> ApiFuture<'a, ApiResponse<$value>> {
+        $(fn $name<'a>(
+            &'a self,
+            _: &'a CallContext,
+            _: $request,
+        ) -> ApiFuture<'a, ApiResponse<$value>> {
             unreachable!("{} is not called", stringify!($name))
         })*
     };

@@ -5,8 +5,8 @@
 //!
 //! `RangeZero` is an in-memory range 0, the cluster's metadata. `start_node(common)` starts a node
 //! (a `System`) that has seen all nodes reach version `common`. After `writes_left` transactions,
-//! all further ones fail. `ChangeInputs` has the inputs of a change that come from outside it, such as
-//! random keys and the time.
+//! all further ones fail. `ChangeInputs` has the inputs of a change that come from outside it, such
+//! as random keys and the time.
 
 use std::sync::Arc;
 

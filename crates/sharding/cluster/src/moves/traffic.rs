@@ -1,8 +1,8 @@
 //! Keeps the request rates that are recorded in the system range (range 0) close to those that the
 //! nodes report.
 //!
-//! Balancing uses the recorded rates, because measured ones are noisy. [`TrafficChangeDetector`] decides when the
-//! record has been off for long enough to be replaced.
+//! Balancing uses the recorded rates, because measured ones are noisy. [`TrafficChangeDetector`]
+//! decides when the record has been off for long enough to be replaced.
 
 use std::time::Duration;
 

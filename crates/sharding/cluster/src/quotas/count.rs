@@ -2,10 +2,10 @@
 //!
 //! A replica keeps this size up to date as it applies entries, but needs an initial value. For
 //! example, an operator sets a quota on a keyspace that already has a million keys. This background
-//! loop then scans each local replica (`HostedReplica`) of its *ranges* (shards), one after another. It
-//! skips long values, and reads at the rate that also limits consistency checks (`checks`). The two
-//! halves of a range that may split are counted separately, so that both know their size
-//! afterwards.
+//! loop then scans each local replica (`HostedReplica`) of its *ranges* (shards), one after
+//! another. It skips long values, and reads at the rate that also limits consistency checks
+//! (`checks`). The two halves of a range that may split are counted separately, so that both know
+//! their size afterwards.
 //!
 //! A scan keeps the files that it reads from being deleted, so it depends on the free disk space:
 //! * `Room::Unspecified`, enough: it pauses between steps.
@@ -84,7 +84,8 @@ impl LiveDataCounter {
     async fn read_all(&self, mut count: LiveCount) -> Result<LiveCount, String> {
         // Reading from memtables would pin them until the end, and new writes need that memory.
         let flushed = Deadline::after(FLUSH_MAX);
-        // `release_memtables` releases the memtables once they are flushed, and returns whether it has.
+        // `release_memtables` releases the memtables once they are flushed, and returns whether it
+        // has.
         while !count.release_memtables() && !flushed.has_passed() {
             holdfast_runtime::sleep(STEP).await;
         }

@@ -3,9 +3,9 @@
 //! A *mark* is a revision whose data a range retains, so that the next backup can be incremental.
 //! Without marks, the range discards the history before its *compacted* revision.
 //!
-//! A range is a shard, and `HostedReplica` is its replica on this node. `Quotas` is the service that
-//! limits the space of keyspaces. A background task of the node, a *control loop*, calls this in
-//! each of its *rounds*.
+//! A range is a shard, and `HostedReplica` is its replica on this node. `Quotas` is the service
+//! that limits the space of keyspaces. A background task of the node, a *control loop*, calls this
+//! in each of its *rounds*.
 
 use std::time::Duration;
 

@@ -46,7 +46,7 @@ impl LocalSize {
         // `HostedReplica` is a running replica. `counted` returns `None` if it is empty.
         let (span, size) = hosted.counted()?;
         let is_whole =
-            hosted.leads() || hosted.replica.replication_state() != ReplicationState::Outside;
+            hosted.leads() || hosted.replica.replication_state() != ReplicationState::Ineligible;
         Some(Self { span, size, is_whole })
     }
 

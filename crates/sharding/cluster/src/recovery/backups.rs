@@ -19,9 +19,9 @@
 //!
 //! The inputs:
 //! * `Surveys` has the nodes' reports on their replicas, and the descriptions of the backups.
-//! * `RangeRemains` are the remaining replicas of one range. A `Usable` one runs and is not known to
-//!   be wrong, and a `Retired` one is unusable. A survivor is *lossless* if its log certainly has
-//!   every acknowledged write.
+//! * `RangeRemains` are the remaining replicas of one range. A `Usable` one runs and is not known
+//!   to be wrong, and a `Retired` one is unusable. A survivor is *lossless* if its log certainly
+//!   has every acknowledged write.
 //! * The `Inventory` lists each keyspace with its ranges and their *spans* (intervals of key
 //!   hashes), and where the recovery has learned of it, such as range 0 or a backup. A *suspended*
 //!   keyspace rejects all clients.

@@ -9,8 +9,8 @@
 //! These tables are *foreign* until a half has *rewritten* them without the other's keys. Reports
 //! list them, because moves wait for that rewrite.
 //!
-//! `HostedReplica` is a replica on this node, and a *reactor* is a thread that runs replicas. Fields in
-//! `_milli` are thousandths.
+//! `HostedReplica` is a replica on this node, and a *reactor* is a thread that runs replicas.
+//! Fields in `_milli` are thousandths.
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;

@@ -14,8 +14,8 @@
 //! Terms:
 //! * A *control loop* is a background task that brings the cluster closer to its desired state, for
 //!   example by moving replicas or balancing leaders.
-//! * A *range* is a shard with its own Raft group. `HostedReplica` is its replica on this node, which a
-//!   `GroupId` identifies. The *map* lists all nodes, keyspaces and ranges.
+//! * A *range* is a shard with its own Raft group. `HostedReplica` is its replica on this node,
+//!   which a `GroupId` identifies. The *map* lists all nodes, keyspaces and ranges.
 //! * An `ObstacleSet` has the reasons why a node should not lead, such as a full disk.
 
 use std::collections::BTreeMap;

@@ -3,9 +3,9 @@
 //! Replicas move, so the descriptor that a replica was created from is not a reliable list of the
 //! others.
 //!
-//! `HostedReplica` is a replica on this node. Its Raft membership has one set of voters, or the old and
-//! the new set during a joint change. The membership's `position` is its log index, and is `None`
-//! in a replica that is still empty.
+//! `HostedReplica` is a replica on this node. Its Raft membership has one set of voters, or the old
+//! and the new set during a joint change. The membership's `position` is its log index, and is
+//! `None` in a replica that is still empty.
 //!
 //! A *range* is a shard with its own Raft group. `hosted.descriptor` and `hosted.range` describe it
 //! as it was when the replica was created, and a `parent_range_id` other than 0 means that a split

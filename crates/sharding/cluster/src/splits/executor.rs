@@ -8,8 +8,8 @@
 //! leader remembers about a split is only a cache: the next leader asks the nodes again.
 //!
 //! A *range* is a shard. `Records` is this node's copy of the cluster's metadata, where the
-//! *planner*, which decides which ranges split, stores each planned split. `HostedReplica` is a replica on
-//! this node.
+//! *planner*, which decides which ranges split, stores each planned split. `HostedReplica` is a
+//! replica on this node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -3,8 +3,8 @@
 //! A sample estimates how a split would divide the keys. The node includes it in its report, so
 //! that the planner can skip a split that would leave almost all keys in one half.
 //!
-//! A range is a shard, and `HostedReplica` is its replica on this node. The range's *epoch* increases with
-//! each split, which outdates a sample.
+//! A range is a shard, and `HostedReplica` is its replica on this node. The range's *epoch*
+//! increases with each split, which outdates a sample.
 //!
 //! The *planner* decides which ranges split. The `registry` holds this node's replicas. This is a
 //! background loop, and `Trigger::Round` runs its next step in the node's next pass over such

@@ -4,9 +4,9 @@
 //! *published* once the cluster map has both halves. It is *void* if it can never be applied,
 //! because the range's members have changed first.
 //!
-//! A range is a shard, and `HostedReplica` is its replica on this node. The range that splits is the
-//! *parent*, and its *epoch* increases when it does. The *planner* of splits runs on the leader of
-//! range 0, which stores the cluster's metadata.
+//! A range is a shard, and `HostedReplica` is its replica on this node. The range that splits is
+//! the *parent*, and its *epoch* increases when it does. The *planner* of splits runs on the leader
+//! of range 0, which stores the cluster's metadata.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -85,7 +85,7 @@ impl AdminService {
         v1::WhoamiResponse {
             enabled: self.authorizer.roles.are_enabled(),
             user: user.to_owned(),
-            auth_method: if user.is_empty() { "" } else { who.auth_method().kind() }.to_owned(),
+            proof: if user.is_empty() { "" } else { who.auth_method().kind() }.to_owned(),
             roles: rules.as_deref().map(|rules| rules.roles_of(who.name())).unwrap_or_default(),
             administers: self.authorizer.require_cluster_admin(call).is_ok(),
             permission: (!keyspace.is_empty()).then(|| self.permission(call, keyspace)),

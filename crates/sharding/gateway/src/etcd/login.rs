@@ -9,8 +9,8 @@
 //!   the client of a *tenant*, an etcd keyspace with its own CA.
 //!
 //! `check_access` checks that a keyspace exists and that the caller may use it. An error
-//! `is_auth_failure` if the caller was rejected, and `may_retry_elsewhere` if the replica did nothing and
-//! another one might serve the request.
+//! `is_auth_failure` if the caller was rejected, and `may_retry_elsewhere` if the replica did
+//! nothing and another one might serve the request.
 
 use std::time::Duration;
 

@@ -9,8 +9,9 @@
 //! * `Resume`: it serves clients again.
 //!
 //! All methods audit in the same way. For example, to suspend range 7:
-//! 1. `Steps::Action` describes the request: an administrative action (`Class::Admin`) with the name
-//!    "suspend_range" and the target "range 7". `Steps::ScopedAction` also has an interval of keys.
+//! 1. `Steps::Action` describes the request: an administrative action (`Class::Admin`) with the
+//!    name "suspend_range" and the target "range 7". `Steps::ScopedAction` also has an interval of
+//!    keys.
 //! 2. `auditor.prepare` combines that with the caller's identity.
 //! 3. `with_audit` awaits the response and writes the record. Its last argument extracts the
 //!    outcome (`RequestOutcome`) from a successful response.

@@ -314,8 +314,9 @@ impl Gateway {
             || self.shared.authorizer.has_user(&call.identity, keyspace)
     }
 
-    /// Waits to reserve memory for a response of up to [`holdfast_model::limits::RESPONSE_MEMORY_BYTES_MAX`]
-    /// bytes, or for as many as the node allows.
+    /// Waits to reserve memory for a response of up to
+    /// [`holdfast_model::limits::RESPONSE_MEMORY_BYTES_MAX`] bytes, or for as many as the node
+    /// allows.
     ///
     /// # Errors
     /// [`ApiError::Deadline`] if other responses have not been sent by then.

@@ -5,9 +5,9 @@
 //! decides when it splits. The cluster's own work does not count, and neither do requests that
 //! manage *sessions*, the state with which a range deduplicates retries.
 //!
-//! A *command* is a write with one or more *items* (operations), and a *query* is a read. A `KeyAccess`
-//! is the kind of an access, such as a read. `is_sampled` decides whether the next one is counted.
-//! A *position* is the hash by which a key, lock or lease is assigned to a range.
+//! A *command* is a write with one or more *items* (operations), and a *query* is a read. A
+//! `KeyAccess` is the kind of an access, such as a read. `is_sampled` decides whether the next one
+//! is counted. A *position* is the hash by which a key, lock or lease is assigned to a range.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -3,9 +3,9 @@
 //! There are two kinds of users. Those of the cluster are stored in range 0, the shard with the
 //! cluster's metadata. A keyspace that serves the etcd API can have its own, in its `AuthStore`.
 //!
-//! The *rules* are the cluster's users and their permissions at one revision. `check_password` checks a
-//! password on the threads of `password_pool`. Logins are queued fairly by their `Caller`: the
-//! range (shard) that stores the user, the claimed name and the remote address.
+//! The *rules* are the cluster's users and their permissions at one revision. `check_password`
+//! checks a password on the threads of `password_pool`. Logins are queued fairly by their `Caller`:
+//! the range (shard) that stores the user, the claimed name and the remote address.
 
 use bytes::Bytes;
 use holdfast_kv as kv;

@@ -95,8 +95,8 @@ impl Router {
                 }
                 Err(error) => error,
             };
-            // `may_retry_elsewhere`: the replica did nothing, and another one may serve the request. Give
-            // up if the range has been without a leader for too long.
+            // `may_retry_elsewhere`: the replica did nothing, and another one may serve the
+            // request. Give up if the range has been without a leader for too long.
             if error.may_retry_elsewhere() {
                 self.check_has_leader(locator, &mut leadership)?;
             }

@@ -21,7 +21,7 @@ use holdfast_model::{History, RangeId};
 use parking_lot::Mutex;
 
 use super::finder::{DeletedKey, DeletionFinder};
-use super::select::Selected;
+use super::select::SelectedSources;
 use super::sources::{Continuity, Origin, RangeSources, Source, StoredRun};
 use super::timeline::{SelectionMatch, TimeBounds};
 use super::{Options, Selection, Undelete};
