@@ -38,7 +38,7 @@ use crate::query::{
     Page, Query, QueryResult, ReadAt, ReadResponse, ReadSpec, VersionsQuery, refused,
 };
 use crate::topology::not_hosted;
-use crate::types::{ApiError, Header, LeaseState, ListedLease, ReadLevel, Staleness};
+use crate::types::{ApiError, Header, HistoryPoint, LeaseState, ListedLease, ReadLevel, Staleness};
 use crate::users::Caller;
 
 /// Maximum number of threads that read the keys of one request from the disk at the same time.
@@ -373,11 +373,10 @@ fn read_at_one_point<T>(
         };
         let (point, at_point) = match at {
             ReadAt::Newest | ReadAt::Unclaimed(_) => (newest, kv::At::Point(newest)),
-            ReadAt::Requested(requested) if requested.clock_ms == 0 => {
-                (newest, kv::At::Revision(requested.revision))
+            ReadAt::Requested(HistoryPoint { revision, clock_ms: 0 }) => {
+                (newest, kv::At::Revision(revision))
             }
-            ReadAt::Requested(requested) => {
-                let (revision, clock_ms) = (requested.revision, requested.clock_ms);
+            ReadAt::Requested(HistoryPoint { revision, clock_ms }) => {
                 let point = kv::ReadPoint { revision, clock_ms, ..newest };
                 (point, kv::At::Point(point))
             }
@@ -469,8 +468,9 @@ mod tests {
         let put = EtcdOperation::Put(EtcdPut::default()).into();
         let txn =
             |success, failure| Query::Etcd(EtcdTxn { success, failure, ..EtcdTxn::default() });
-        let (now, mut then) = (ReadSpec::default(), ReadSpec::default());
-        then.at.get_or_insert_default().revision = Revision(5);
+        let (now, then) =
+            (ReadSpec::default(), HistoryPoint { revision: Revision(5), clock_ms: 0 });
+        let then = ReadSpec { at: Some(then), ..ReadSpec::default() };
         let named = |spec, query| named_revision(spec, &query).0;
         assert_eq!(named(&now, txn(vec![step(3), step(-1)], vec![step(7), put])), 7);
         assert_eq!(named(&now, txn(vec![step(0)], vec![])), 0);
