@@ -217,7 +217,12 @@ impl Progress {
             let majority = voters.len() / 2 + 1;
             (machines.len() >= majority).then_some((machines, majority))
         };
-        let quorums = self.ranges.get(&range)?.voters.iter().map(quorum).collect::<Option<_>>()?;
+        let voters = &self.ranges.get(&range)?.voters;
+        // No running node has a replica of the range, so none could report its voters.
+        if voters.is_empty() {
+            return None;
+        }
+        let quorums = voters.iter().map(quorum).collect::<Option<_>>()?;
         Some(Path { slowness: &self.slowness, entry, quorums })
     }
 
