@@ -309,7 +309,7 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
     ),
     (
         d::BOUND_FROM_END_OF_ROUND,
-        &[replica("reads", "the_bound_holds_what_it_says_while_writes_go_on")],
+        &[replica("reads", "staleness_bound_includes_the_delay_of_the_read_index")],
     ),
     (
         d::TOKEN_NOT_AWAITED,

@@ -437,6 +437,30 @@ async fn the_bound_holds_what_it_says_while_writes_go_on() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn staleness_bound_includes_the_delay_of_the_read_index() {
+    let cluster = Cluster::start(3).await;
+    cluster.put("k", "old").await;
+    cluster.settle().await;
+    let follower = cluster.follower().await;
+    cluster.net.slow_entries.lock().insert(follower.id(), Duration::from_secs(1));
+    *cluster.net.slow_read_index.lock() = Some(Duration::from_millis(200));
+    // The write is acknowledged while the response with the read index is in flight.
+    let write = async {
+        sleep(Duration::from_millis(50)).await;
+        cluster.put("k", "new").await;
+        cluster.clock.monotonic()
+    };
+    let (seen, acknowledged) = tokio::join!(read(follower, "k", ReadLevel::Linearizable), write);
+    assert_eq!(seen, Ok(Some("old".into())));
+    let view = follower.replica.read(&ReadRequest::new(ReadLevel::Follower, deadline())).await;
+    let staleness = view.unwrap().staleness.unwrap();
+    assert_eq!(follower.peek("k"), Some("old".into()));
+    let stale_for = cluster.clock.monotonic() - acknowledged;
+    assert!(stale_for >= Duration::from_millis(100), "{stale_for:?}");
+    assert!(staleness.bound >= stale_for, "{staleness:?}, but stale for {stale_for:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn before_any_proof_a_bound_rests_on_clocks_and_says_so() {
     let cluster = Cluster::start(3).await;
     cluster.put("k", "v").await;
