@@ -493,13 +493,16 @@ impl NetSnapshot<TypeConfig> for Network {
         let hold = snapshot.meta.last_log_id.map(|last| PurgeHold::new(&self.shared, last.index));
         let shared = &self.shared;
         let node = self.shared.node;
+        // A failure that takes no time must count as unreachable, for which openraft pauses. It
+        // retries network errors at once, and each wait for a permit resets its count of them.
         let outgoing = snapshot::outgoing(&self.address, node, &vote, snapshot, &shared.health)
-            .map_err(|e| StreamingError::from(NetworkError::new(&e)))?;
+            .map_err(|e| StreamingError::from(Unreachable::new(&e)))?;
         let sending = deliver(shared, &self.address, &outgoing, permit);
         tokio::select! {
             closed = &mut cancel => Err(StreamingError::Closed(closed)),
             () = log_space_exhausted(shared) => {
-                Err(NetworkError::from_string("no log space is left for a slow snapshot").into())
+                let error = PeerError::Refused("no log space is left for a slow snapshot".into());
+                Err(self.failed(&error, action, ttl).into())
             }
             sent = sending => {
                 let sent = sent.map_err(|e| self.failed(&e, action, ttl))?;

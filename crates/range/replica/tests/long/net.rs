@@ -65,6 +65,8 @@ pub struct Net {
     pub snapshot_turns: AtomicUsize,
     /// Whether the turn of no snapshot comes.
     pub stuck_turns: AtomicBool,
+    /// Whether each snapshot waits a millisecond for its permit, as if other ranges competed.
+    pub contended_permits: AtomicBool,
     /// Whether offered snapshots never arrive.
     pub stuck_snapshots: AtomicBool,
     /// Bytes of snapshots that have arrived, and the number that may still arrive
@@ -396,6 +398,9 @@ impl Peers for End {
         Box::pin(async move {
             while net.upgrade().is_some_and(|net| net.stuck_turns.load(Ordering::Relaxed)) {
                 sleep(SNAPSHOT_PAUSE * 1_000).await;
+            }
+            if net.upgrade().is_some_and(|net| net.contended_permits.load(Ordering::Relaxed)) {
+                sleep(Duration::from_millis(1)).await;
             }
             SnapshotPermit::default()
         })

@@ -317,6 +317,20 @@ async fn log_held_by_a_snapshot() -> (Cluster, NodeId) {
 }
 
 #[tokio::test(start_paused = true)]
+async fn snapshot_is_retried_with_a_pause_while_the_journal_is_full() {
+    let (cluster, _away) = log_held_by_a_snapshot().await;
+    let leader = cluster.leader().await;
+    cluster.net.contended_permits.store(true, Ordering::Relaxed);
+    // The leader cannot purge its log, so its journal stays full.
+    leader.engine_stalls.send_replace(true);
+    fill(&leader.journal, 0).await;
+    let before = cluster.net.snapshot_turns.load(Ordering::Relaxed);
+    sleep(Duration::from_secs(2)).await;
+    let requests = cluster.net.snapshot_turns.load(Ordering::Relaxed) - before;
+    assert!((1..=100).contains(&requests), "{requests} requests for a permit");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_follower_needs_one_snapshot_however_much_was_written_meanwhile() {
     let (cluster, away) = log_held_by_a_snapshot().await;
     // Long enough for the leader to check several times whether the log is worth keeping.
