@@ -15,8 +15,8 @@
 //! size  field
 //!    1  version: 1
 //!    8  fingerprint of the watched keys, little-endian
-//!    …  number of spans; plus 1 and shifted by 1 if they are not equal parts of the ring
-//!   16  unless they are: start and end of each, little-endian
+//!    …  twice the number of spans, plus 1 if they are not equal parts of the ring
+//!   16  for each span, only if they are unequal: its start and end, little-endian
 //!    …  revision of each
 //!    …  for each span with a revision that was delivered in part: its index in this list, counted
 //!       from 1, and the number of events
@@ -31,8 +31,9 @@
 //!    1  version: 2
 //!    …  length of the gateway's token, and that token
 //!    …  for each span with a revision that was delivered in part: its index among the spans,
-//!       counted from 1, the number of events, and that revision. Unless the revision is 0, the
-//!       position of the last event follows in 8 bytes, and only events at that position count
+//!       counted from 1, the number of events, and that revision. The position of the last event
+//!       follows in 8 bytes, and only events at that position count. If the events were not
+//!       delivered in ring order, the revision is written as 0 and no position follows
 //!    4  the checksum
 //! ```
 
@@ -127,9 +128,11 @@ impl Cursor {
         }
     }
 
-    /// Returns the index of the span that `revisions` belong to. First divides the spans that have
-    /// split in the later cursor `next`, but does not copy its revisions: other spans may have
-    /// advanced there too, without events.
+    /// Returns the index of the span that `revisions` belong to.
+    ///
+    /// `next` is the cursor that the gateway sent with them. If it shows that a span has split,
+    /// this cursor adopts the halves. It keeps its own revisions: other spans may have advanced in
+    /// `next` too, without events.
     pub fn span_of(&mut self, revisions: &[RevisionEvents], next: &Self) -> Option<usize> {
         if !self.reached.iter().map(|one| one.span).eq(next.reached.iter().map(|one| one.span)) {
             let mut divided = next.clone();

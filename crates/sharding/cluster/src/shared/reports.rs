@@ -9,8 +9,8 @@
 //! These tables are *foreign* until a half has *rewritten* them without the other's keys. Reports
 //! list them, because moves wait for that rewrite.
 //!
-//! `HostedReplica` is a replica on this node, and a *reactor* is a thread that runs replicas.
-//! Fields in `_milli` are thousandths.
+//! `HostedReplica` is a replica on this node; its `group` holds the IDs of its range and of itself.
+//! A *reactor* is a thread that runs replicas. Fields in `_milli` are thousandths.
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
@@ -87,11 +87,12 @@ impl Reporter {
             unreadable_replica_ids: unreadable.iter().map(|group| group.replica.0).collect(),
             led,
             // Before these ranges can split, they must count the size of each half, so that the
-            // quota of their keyspace stays exact.
+            // size quota of their keyspace (a named collection of keys) stays exact.
             counting_range_ids: self.counting_ranges(),
             connected_node_ids: connected.into_iter().map(|node| node.0).collect(),
             free_incoming: incoming,
             free_outgoing: outgoing,
+            // The CPU utilization of the least busy reactor.
             idlest_busy_milli: self.deps.loads.idlest_busy_milli(),
             traffic: self.deps.loads.traffic(self.own.id()).as_ref().map(convert::traffic_record),
             foreign_replica_ids: foreign.iter().map(|hosted| hosted.group.replica.0).collect(),
@@ -125,13 +126,14 @@ impl Reporter {
                 epoch: config.epoch.0,
                 stored_bytes: hosted.stored_bytes(),
                 behind_node_ids: status.behind_node_ids.clone(),
-                // A key or lock is *loose* if its hash is so far from that of its lease that a
-                // split could separate them. A transaction is loose if the same holds for its keys.
+                // A split divides keys, locks and leases by their hash. It must not separate a key
+                // or lock from its lease, or the keys of a transaction. *Loose* ones are at risk.
                 loose_attachments: hosted.replica.reader().loose_attachments(),
                 has_loose_transactions: hosted.replica.reader().has_loose_transactions(),
                 // The shares of sampled keys and requests that the smaller half would get.
                 upper_keys_milli: self.samples.smaller_half_milli(hosted.group.range, config.epoch),
                 upper_requests_milli: load.parted_requests_milli,
+                // The utilization of the range's reactor, and the range's share of its requests.
                 reactor_busy_milli: load.reactor_busy_milli,
                 reactor_share_milli: load.reactor_share_milli,
             }
