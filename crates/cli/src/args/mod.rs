@@ -112,7 +112,7 @@ pub struct Cli {
     pub output: Output,
     /// Time limit, 5s by default and at most 60s. Commands that wait accept longer limits: by
     /// default `cluster wait` waits for 60s, and `lock`, `elect` and commands with `--wait` wait
-    /// indefinitely.
+    /// indefinitely. `cluster init`, `keyspace create` and `keyspace drop` always wait up to 60s.
     #[arg(long = "timeout", value_name = "LIMIT", global = true, env = "HOLDFAST_TIMEOUT")]
     #[arg(value_parser = Unquoted(time_limit))]
     pub given_timeout: Option<Duration>,
