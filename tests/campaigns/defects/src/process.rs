@@ -12,9 +12,8 @@ use serde_json::Value;
 
 use crate::table::Scenario;
 
-/// Longest run time of a process; one that takes longer hangs, and shows nothing. The
-/// simulations with faults that last for minutes are slow with `PROFILE=dev`.
-const RUN_MAX: Duration = Duration::from_secs(1_800);
+/// Longest run time of a process; one that takes longer hangs, and shows nothing.
+const RUN_MAX: Duration = Duration::from_secs(600);
 /// Interval between checks whether a process has ended.
 const LOOK: Duration = Duration::from_millis(10);
 /// Exit codes of a failed test and of the other programs.
