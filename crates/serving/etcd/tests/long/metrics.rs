@@ -23,7 +23,8 @@ async fn a_range_sleeps_while_it_is_scraped_and_reports_its_leader() {
             let page = pages.router().call(request).await.unwrap().into_body();
             let page = to_bytes(page, 1 << 20).await.unwrap();
             let is_led = String::from_utf8_lossy(&page).contains("has_leader{keyspace=\"etcd\"} 1");
-            let sleeps = node.registry().replica(range).is_some_and(|replica| replica.is_quiescent());
+            let sleeps =
+                node.registry().replica(range).is_some_and(|replica| replica.is_quiescent());
             in_a_row.set(if is_led && sleeps { in_a_row.get() + 1 } else { 0 });
             in_a_row.get() == 10
         })
