@@ -423,8 +423,8 @@ pub trait PeerTransport: Send + Sync + 'static {
     /// The snapshots that this node could begin to receive and to send now.
     fn free_slots(&self) -> SnapshotSlots;
 
-    /// Whether `node` responds and [can lead more](SystemHandler::can_lead_more). Cost: a round
-    /// trip on a new connection.
+    /// Whether `node` responds and [can lead more](PeerRequestHandler::can_lead_more). Cost: a
+    /// round trip on a new connection.
     fn can_lead_more(&self, node: NodeId) -> BoxFuture<'_, bool>;
 
     /// Whether another node has reached this one since its start.

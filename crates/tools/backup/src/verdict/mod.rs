@@ -1,8 +1,8 @@
 //! Decides whether the result of a backup, restore or recovery would lack data, so that no command
 //! loses data without the operator's consent.
 //!
-//! A command describes its result as a [`ResultState`], with one revision for each *span*: the
-//! interval of key hashes that a shard owns. [`find_gaps`] compares that with the [`KnownBackups`]:
+//! A command describes its result as a `ResultState`, with one revision for each *span*: the
+//! interval of key hashes that a shard owns. `find_gaps` compares that with the `KnownBackups`:
 //! those in the *store* (a directory or bucket), and the cluster's records of its backups. Each
 //! case of missing or outdated data is a [`Gap`].
 //!
