@@ -525,9 +525,9 @@ mod tests {
             assert_eq!(read.len(), expected, "{level:?}");
             let range = r#""method":"scan","key":"a","end":"b","outcome":"ok"}"#;
             assert!(read.iter().all(|record| record.ends_with(range)), "{read:?}");
-            let nobody = CallContext { identity: Identity::ANONYMOUS, ..call() };
+            let anonymous = CallContext { identity: Identity::ANONYMOUS, ..call() };
             let get = Get { key: "k".into(), ..Get::default() };
-            let refused = gateway.get(&nobody, get).await.unwrap_err();
+            let refused = gateway.get(&anonymous, get).await.unwrap_err();
             assert!(refused.is_auth_failure(), "{refused}");
             let refusals = told(&gateway);
             let [record] = refusals.as_slice() else { panic!("{refusals:?}") };

@@ -70,31 +70,33 @@ async fn get(node: &Running, call: &CallContext, key: &'static str) -> Result<()
 
 /// Creates `root` and `anna`, who may read `a`, with their names as passwords, and enables users.
 pub async fn populate(node: &Running) {
-    let nobody = call(Identity::ANONYMOUS);
+    let anonymous = call(Identity::ANONYMOUS);
     let gateway = node.node.gateway();
     for name in ["root", "anna"] {
-        let password_hash = gateway.hash_password(&nobody, Password::new(name)).await.unwrap();
+        let password_hash = gateway.hash_password(&anonymous, Password::new(name)).await.unwrap();
         let add = AuthUserAdd { name: name.to_owned(), password_hash, no_password: false };
-        change(node, &nobody, EtcdAuthChange::UserAdd(add)).await.unwrap();
+        change(node, &anonymous, EtcdAuthChange::UserAdd(add)).await.unwrap();
     }
     let role = "reader".to_owned();
-    change(node, &nobody, EtcdAuthChange::RoleAdd(AuthName { name: role.clone() })).await.unwrap();
+    change(node, &anonymous, EtcdAuthChange::RoleAdd(AuthName { name: role.clone() }))
+        .await
+        .unwrap();
     let (key, range_end) = (Bytes::from("a"), Bytes::new());
     let permission = Some(AuthPermission { verb: AuthVerb::Read.into(), key, range_end });
     let grant = AuthRoleGrant { role, permission };
-    change(node, &nobody, EtcdAuthChange::RoleGrantPermission(grant)).await.unwrap();
+    change(node, &anonymous, EtcdAuthChange::RoleGrantPermission(grant)).await.unwrap();
     for (user, role) in [("root", "root"), ("anna", "reader")] {
         let grant = AuthUserRole { user: user.to_owned(), role: role.to_owned() };
-        change(node, &nobody, EtcdAuthChange::UserGrantRole(grant)).await.unwrap();
+        change(node, &anonymous, EtcdAuthChange::UserGrantRole(grant)).await.unwrap();
     }
     let enable = AuthEnable { token_key: gateway.generate_token_key() };
-    change(node, &nobody, EtcdAuthChange::Enable(enable)).await.unwrap();
+    change(node, &anonymous, EtcdAuthChange::Enable(enable)).await.unwrap();
 }
 
 pub async fn login(node: &Running, name: &str) -> Result<String, ApiError> {
-    let (nobody, password) = (call(Identity::ANONYMOUS), Password::new(name.to_owned()));
+    let (anonymous, password) = (call(Identity::ANONYMOUS), Password::new(name.to_owned()));
     let gateway = node.node.gateway();
-    let answer = gateway.authenticate(&nobody, KEYSPACE, name.to_owned(), password).await?;
+    let answer = gateway.authenticate(&anonymous, KEYSPACE, name.to_owned(), password).await?;
     Ok(answer.value)
 }
 
@@ -119,15 +121,15 @@ async fn users_are_asked_for_whichever_node_is_asked_and_their_tokens_hold_every
     populate(&nodes[0]).await;
     let root = presenting_token(&login(&nodes[1], "root").await.unwrap());
     let anna = presenting_token(&login(&nodes[2], "anna").await.unwrap());
-    let nobody = call(Identity::ANONYMOUS);
+    let anonymous = call(Identity::ANONYMOUS);
     let foreign = presenting_token("nonsense");
     // As if her certificate named her.
     let certified = call(Identity::named("anna"));
     // One of the nodes hosts the only replica; the other two ask it on behalf of their callers.
     for node in &nodes {
         let gateway = node.node.gateway();
-        assert_eq!(write(node, &nobody, put("a")).await, Err(EMPTY));
-        assert_eq!(get(node, &nobody, "a").await, Err(EMPTY));
+        assert_eq!(write(node, &anonymous, put("a")).await, Err(EMPTY));
+        assert_eq!(get(node, &anonymous, "a").await, Err(EMPTY));
         assert!(write(node, &foreign, put("a")).await.unwrap_err().is_unauthenticated());
         assert!(get(node, &foreign, "a").await.unwrap_err().is_unauthenticated());
         assert!(is_denied(write(node, &anna, put("a")).await));
@@ -138,7 +140,7 @@ async fn users_are_asked_for_whichever_node_is_asked_and_their_tokens_hold_every
         assert!(write(node, &root, put("b")).await.is_ok());
         assert!(is_denied(gateway.require(&anna, KEYSPACE, RequiredRole::Administrator).await));
         assert_eq!(gateway.require(&anna, KEYSPACE, RequiredRole::User).await, Ok(()));
-        assert_eq!(gateway.require(&nobody, KEYSPACE, RequiredRole::User).await, Err(EMPTY));
+        assert_eq!(gateway.require(&anonymous, KEYSPACE, RequiredRole::User).await, Err(EMPTY));
         assert_eq!(gateway.require(&root, KEYSPACE, RequiredRole::Administrator).await, Ok(()));
         let range = EtcdRange { key: "b".into(), ..EtcdRange::default() };
         let success = vec![EtcdOperation::Range(range).into()];
@@ -156,7 +158,7 @@ async fn users_are_asked_for_whichever_node_is_asked_and_their_tokens_hold_every
         let first = gateway.watch(&anna, watch("a")).next().await.unwrap();
         assert!(matches!(first, Ok(WatchItem::Created { .. })), "{first:?}");
         let wrong = Password::new("wrong");
-        let refused = gateway.authenticate(&nobody, KEYSPACE, "anna".to_owned(), wrong).await;
+        let refused = gateway.authenticate(&anonymous, KEYSPACE, "anna".to_owned(), wrong).await;
         assert_eq!(refused.err(), Some(ApiError::Auth(AuthRefusal::AuthFailed)));
     }
     for node in nodes {
@@ -195,12 +197,12 @@ async fn commands_go_on_while_users_change() {
 async fn a_keyspace_that_asks_for_users_is_altered_moved_and_dropped_by_its_administrators_alone() {
     let node = Running::single().await;
     let gateway = node.node.gateway();
-    let nobody = call(Identity::ANONYMOUS);
-    gateway.change(&nobody, team()).await.unwrap();
+    let anonymous = call(Identity::ANONYMOUS);
+    gateway.change(&anonymous, team()).await.unwrap();
     let name = || KEYSPACE.to_owned();
     let history = Some(v1::History { kind: Some(v1::history::Kind::Revisions(9)) });
     let alter = v1::AlterKeyspaceRequest { name: name(), history, ..Default::default() };
-    assert!(gateway.change(&nobody, alter.clone()).await.is_ok(), "nobody is asked yet");
+    assert!(gateway.change(&anonymous, alter.clone()).await.is_ok(), "nobody is asked yet");
     populate(&node).await;
     let root = presenting_token(&login(&node, "root").await.unwrap());
     let anna = presenting_token(&login(&node, "anna").await.unwrap());
@@ -210,7 +212,7 @@ async fn a_keyspace_that_asks_for_users_is_altered_moved_and_dropped_by_its_admi
     let move_it = v1::MoveReplicaRequest { range_id, from_node_id: 1, to_node_id: 2 };
     let check = v1::CheckRequest { range_id };
     let drop_it = v1::DropKeyspaceRequest { name: name(), force: false, id: 0 };
-    for who in [&nobody, &anna] {
+    for who in [&anonymous, &anna] {
         let refusals = [
             gateway.change(who, alter.clone()).await.err(),
             gateway.change(who, transfer).await.err(),
@@ -240,8 +242,8 @@ async fn a_keyspace_that_asks_for_users_is_altered_moved_and_dropped_by_its_admi
 async fn hot_keys_of_a_keyspace_that_asks_for_users_are_shown_to_its_administrators_alone() {
     let node = Running::single().await;
     let gateway = node.node.gateway();
-    let nobody = call(Identity::ANONYMOUS);
-    gateway.change(&nobody, team()).await.unwrap();
+    let anonymous = call(Identity::ANONYMOUS);
+    gateway.change(&anonymous, team()).await.unwrap();
     populate(&node).await;
     let root = presenting_token(&login(&node, "root").await.unwrap());
     let anna = presenting_token(&login(&node, "anna").await.unwrap());
@@ -254,7 +256,7 @@ async fn hot_keys_of_a_keyspace_that_asks_for_users_are_shown_to_its_administrat
         hot.iter().any(|k| k.keyspace == KEYSPACE && k.key == "a" && k.reads_per_s > 60)
     })
     .await;
-    for who in [&nobody, &anna] {
+    for who in [&anonymous, &anna] {
         let answer = gateway.hot_keys(who, v1::HotKeysRequest::default()).unwrap();
         assert!(answer.keys.is_empty(), "{answer:?}");
         assert_eq!(answer.withheld_keyspaces, [KEYSPACE]);
@@ -266,25 +268,25 @@ async fn hot_keys_of_a_keyspace_that_asks_for_users_are_shown_to_its_administrat
 async fn users_of_a_keyspace_are_let_in_although_the_cluster_does_not_know_them() {
     let node = Running::single().await;
     let gateway = node.node.gateway();
-    let nobody = call(Identity::ANONYMOUS);
-    gateway.change(&nobody, team()).await.unwrap();
+    let anonymous = call(Identity::ANONYMOUS);
+    gateway.change(&anonymous, team()).await.unwrap();
     populate(&node).await;
     eventually("the cluster has a user", || async {
         let (name, password, roles) = ("chief".into(), "chief".into(), vec!["root".into()]);
         let change = Some(Change::AddUser(v1::AddUser { name, password, roles }));
-        let added = gateway.change_users(&nobody, v1::ChangeUsersRequest { change }).await;
+        let added = gateway.change_users(&anonymous, v1::ChangeUsersRequest { change }).await;
         matches!(added, Ok(_) | Err(ApiError::AlreadyExists(_)))
     })
     .await;
     let enable = v1::ChangeUsersRequest { change: Some(Change::Enabled(true)) };
-    gateway.change_users(&nobody, enable).await.unwrap();
+    gateway.change_users(&anonymous, enable).await.unwrap();
     let anna = presenting_token(&login(&node, "anna").await.unwrap());
     assert_eq!(get(&node, &anna, "a").await, Ok(()));
     assert!(is_denied(write(&node, &anna, put("a")).await));
     // To any other caller, it is like a keyspace that does not exist.
     let certified = call(Identity::named("ben"));
     let with_token = call(Identity::named("ben").presenting_token(b"nonsense"));
-    for stranger in [&nobody, &presenting_token("nonsense"), &certified, &with_token] {
+    for stranger in [&anonymous, &presenting_token("nonsense"), &certified, &with_token] {
         let refusal = async |keyspace: &str, ttl_ms| {
             let operation = Put { key: "a".into(), ttl_ms, ..Put::default() }.into();
             let write = Write { keyspace: keyspace.to_owned(), operation, session: None };
@@ -303,9 +305,9 @@ async fn users_of_a_keyspace_are_let_in_although_the_cluster_does_not_know_them(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_has_not_heard_of_users_yet_lets_nobody_drop_their_keyspace() {
     let (_turn, mut nodes) = three_forgetful().await;
-    let nobody = call(Identity::ANONYMOUS);
-    nodes[0].node.gateway().change(&nobody, team()).await.unwrap();
-    write(&nodes[2], &nobody, put("k")).await.unwrap();
+    let anonymous = call(Identity::ANONYMOUS);
+    nodes[0].node.gateway().change(&anonymous, team()).await.unwrap();
+    write(&nodes[2], &anonymous, put("k")).await.unwrap();
     let away = nodes.pop().unwrap().stopped().await;
     populate(&nodes[0]).await;
     let root = presenting_token(&login(&nodes[0], "root").await.unwrap());
@@ -326,11 +328,11 @@ async fn a_node_that_has_not_heard_of_users_yet_lets_nobody_drop_their_keyspace(
     let drop_it = v1::DropKeyspaceRequest { name: KEYSPACE.to_owned(), force: false, id: 0 };
     eventually("it can be asked", || async {
         let asked =
-            late.node.gateway().require(&nobody, KEYSPACE, RequiredRole::Administrator).await;
+            late.node.gateway().require(&anonymous, KEYSPACE, RequiredRole::Administrator).await;
         asked.is_ok() || matches!(asked, Err(ApiError::Auth(_)))
     })
     .await;
-    let refusal = late.node.gateway().change(&nobody, drop_it).await.err();
+    let refusal = late.node.gateway().change(&anonymous, drop_it).await.err();
     assert!(matches!(refusal, Some(ApiError::Auth(_))), "{refusal:?}");
     late.stop().await;
     for node in nodes {

@@ -219,7 +219,7 @@ mod tests {
             authenticated_user(&second, late)
                 && authenticated_user(&second, end - Duration::from_secs(1))
         );
-        assert!(!authenticated_user(&second, end), "whoever has the key could make another one");
+        assert!(!authenticated_user(&second, end), "the holder of the key could make another one");
         assert!(!authenticated_user(&renewed(3, &second), late), "only the last key counts");
     }
 }

@@ -233,14 +233,14 @@ mod tests {
             let change = Some(Change::AddRole("new".to_owned()));
             v1::ChangeUsersRequest { change }
         };
-        let nobody = CallContext { identity: Identity::ANONYMOUS, ..call() };
-        let scan = async { gateway.scan(&nobody, Scan::default()).next().await.unwrap() };
+        let anonymous = CallContext { identity: Identity::ANONYMOUS, ..call() };
+        let scan = async { gateway.scan(&anonymous, Scan::default()).next().await.unwrap() };
         let refused = [
             timed(scan).await,
-            timed(gateway.login(&nobody, "anna", Password::new("guess"))).await,
-            timed(gateway.login(&nobody, "adam", Password::new("guess"))).await,
-            timed(gateway.range_of_key(&nobody, "hidden", b"k")).await,
-            timed(gateway.change_users(&nobody, change())).await,
+            timed(gateway.login(&anonymous, "anna", Password::new("guess"))).await,
+            timed(gateway.login(&anonymous, "adam", Password::new("guess"))).await,
+            timed(gateway.range_of_key(&anonymous, "hidden", b"k")).await,
+            timed(gateway.change_users(&anonymous, change())).await,
         ];
         for (error, took) in refused {
             assert!(error.as_ref().is_some_and(ApiError::is_auth_failure), "{error:?}");
