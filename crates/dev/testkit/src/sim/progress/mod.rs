@@ -218,8 +218,8 @@ impl Progress {
             (machines.len() >= majority).then_some((machines, majority))
         };
         let voters = &self.ranges.get(&range)?.voters;
-        // No running node has a replica of the range, so none could report its voters.
-        if voters.is_empty() {
+        // No running node has a replica of the range. That excuses it only while a node has failed.
+        if voters.is_empty() && !self.faults.nodes.is_empty() {
             return None;
         }
         let quorums = voters.iter().map(quorum).collect::<Option<_>>()?;
