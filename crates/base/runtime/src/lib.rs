@@ -4,8 +4,8 @@
 //! [`interval`], [`Deadline`], [`Backoff`], [`join_limited`], [`out_of_line()`],
 //! [`throttled_step`]), polling many streams in one task ([`ReadyQueue`], [`FairStreams`]), OS
 //! threads ([`thread()`], [`Pool`], and [`Workers`], which a simulation replaces), connections
-//! ([`net`]), TLS ([`tls`]), the containment of panics ([`request`]), and the time that requests
-//! spend waiting ([`stages`]).
+//! ([`net`]), TLS ([`tls`]), the containment of panics ([`request`]), the time that requests spend
+//! waiting ([`stages`]), and the fair shares of keyspaces ([`account`]).
 //! Must never know: files other than certificates, storage, what travels over a connection.
 //! Invariants:
 //! * Nothing below `server` and `cli` calls bare tokio spawn, time or net; so a simulation that
@@ -14,6 +14,7 @@
 //! * Every task started through [`Tasks`] has finished when [`Tasks::stop`] returns `Ok`.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+pub mod account;
 mod address;
 mod affinity;
 mod backoff;

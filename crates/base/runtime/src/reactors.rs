@@ -52,6 +52,7 @@ impl Reactors {
         let (mut handles, mut threads) = (Vec::new(), Vec::new());
         for i in 0..count {
             let runtime = Builder::new_current_thread().enable_all().build()?;
+            runtime.spawn(crate::account::schedule());
             handles.push(runtime.handle().clone());
             let mut stopped = stop.subscribe();
             threads.push(thread(&format!("{name}-{i}"), move || {

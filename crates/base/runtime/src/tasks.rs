@@ -9,6 +9,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::account::Account;
 use crate::{BoxFuture, timeout};
 
 /// Boxes a future, so that the code that runs tasks is compiled once for each type of result and
@@ -20,10 +21,16 @@ fn boxed<T>(future: impl Future<Output = T> + Send + 'static) -> BoxFuture<'stat
 /// Runs `future` as a task of the current runtime; it continues if the handle is dropped. In a
 /// component that can be stopped, prefer [`Tasks::spawn`].
 ///
+/// The task works for the [`Account`] of the caller. The other ways to spawn pass on no account.
+///
 /// # Panics
 /// Outside of a runtime.
 pub fn spawn<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
-    tokio::spawn(boxed(future))
+    let future = boxed(future);
+    match Account::current() {
+        Some(account) => tokio::spawn(account.schedule(future)),
+        None => tokio::spawn(future),
+    }
 }
 
 /// Runs `future` as a task of the runtime behind `handle`.

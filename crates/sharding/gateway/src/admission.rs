@@ -14,11 +14,13 @@ use std::time::Duration;
 
 use holdfast_model::limits::NAME_BYTES_MAX;
 use holdfast_model::{RangeId, SYSTEM_KEYSPACE};
+use holdfast_runtime::account::Accounts;
 use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{BoxFuture, Deadline};
 
 use crate::auth::{Access, Keys, Verb};
 use crate::limits::at_most;
+use crate::parts::GatewayParts;
 use crate::permissions::Authorizer;
 use crate::query::{Query, ReadSpec};
 use crate::router::Router;
@@ -37,6 +39,7 @@ pub(crate) struct Admission {
     authorizer: Arc<Authorizer>,
     router: Arc<Router>,
     cluster: Arc<dyn ClusterAdmin>,
+    accounts: Accounts,
 }
 
 impl Admission {
@@ -44,13 +47,15 @@ impl Admission {
         topology: Arc<Topology>,
         authorizer: Arc<Authorizer>,
         router: Arc<Router>,
-        cluster: Arc<dyn ClusterAdmin>,
+        parts: &GatewayParts,
     ) -> Self {
-        Self { topology, authorizer, router, cluster }
+        let cluster = parts.admin.clone();
+        Self { topology, authorizer, router, cluster, accounts: parts.accounts.clone() }
     }
 
-    /// Admits a request to `keyspace`. If this node's copy of the map lacks the keyspace, range 0
-    /// is consulted first, so that no request is rejected because the copy lags.
+    /// Admits a request to `keyspace`, and moves it to the keyspace's account. If this node's copy
+    /// of the map lacks the keyspace, range 0 is consulted first, so that no request is rejected
+    /// because the copy lags.
     pub(crate) async fn check_access(
         &self,
         call: &CallContext,
@@ -69,15 +74,16 @@ impl Admission {
                     && call.identity.may_be_keyspace_user()
                     && self.authorizer.may_be_keyspace_user(&call.identity, keyspace) =>
             {
-                return self.check_own_user(call, keyspace).await;
+                self.check_own_user(call, keyspace).await?;
+                self.enter_account(keyspace);
+                return Ok(());
             }
             judged => judged?,
         }
-        let is_known = {
-            let map = self.topology.map.peek();
-            // Outside a cluster there is no range 0 to ask; the system keyspace is range 0.
-            map.cluster.0 == 0 || keyspace == SYSTEM_KEYSPACE || map.keyspace(keyspace).is_ok()
-        };
+        // Outside a cluster there is no range 0 to ask; the system keyspace is range 0.
+        let is_known = keyspace == SYSTEM_KEYSPACE
+            || self.enter_account(keyspace)
+            || self.topology.map.peek().cluster.0 == 0;
         // A name that no keyspace can have needs no lookup.
         // A direct request must not leave this node.
         if is_known || call.direct || keyspace_name(keyspace).is_err() {
@@ -89,7 +95,15 @@ impl Admission {
             ApiError::NotReady(format!(
                 "cannot determine whether keyspace {keyspace:?} exists: {error}"
             ))
-        })
+        })?;
+        self.enter_account(keyspace);
+        Ok(())
+    }
+
+    /// Moves the request to the account of `keyspace`; returns false if the map lacks it.
+    fn enter_account(&self, keyspace: &str) -> bool {
+        let map = self.topology.map.peek();
+        map.keyspace(keyspace).inspect(|keyspace| self.accounts.enter(&keyspace.name)).is_ok()
     }
 
     /// Checks that a range in a request is part of `keyspace`, to which the caller was admitted. If
@@ -208,8 +222,9 @@ mod tests {
         newer.keyspaces = known.keyspaces.clone();
         newer.put_range(range(2, Span::ALL, Vec::new()));
         let cluster = Arc::new(SystemRange { newer: Some((shared.parts.map.clone(), newer)) });
+        let parts = GatewayParts { admin: cluster, ..shared.parts.clone() };
         let admission =
-            Admission::new(shared.topology.clone(), shared.authorizer.clone(), router, cluster);
+            Admission::new(shared.topology.clone(), shared.authorizer.clone(), router, &parts);
         let find = async |id, direct| {
             let call = CallContext { direct, ..call() };
             admission.find_range(&call, "", RangeId(id), ApiError::UnknownRange).await

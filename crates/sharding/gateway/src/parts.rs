@@ -11,6 +11,7 @@ use std::time::Duration;
 use holdfast_env::{Clock, Entropy};
 use holdfast_model::{KeyspaceId, NodeId, RangeId};
 use holdfast_replica::Replica;
+use holdfast_runtime::account::Accounts;
 use holdfast_runtime::{BoxFuture, Pool, Tasks};
 use holdfast_wire::peer::v1::KeyspacePort;
 use holdfast_wire::v1::Availability;
@@ -156,6 +157,8 @@ pub struct GatewayParts {
     pub limits: Limits,
     /// Settings for the users of keyspaces.
     pub users: Settings,
+    /// The resources that each keyspace uses on this node.
+    pub accounts: Accounts,
     /// Maximum number of bytes of requests that may be arriving at the same time. The same limit
     /// applies separately to the large responses that are being sent to clients.
     pub arriving_bytes_max: usize,

@@ -14,12 +14,13 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
+use holdfast_runtime::account::{SharedAccount, TaskClass};
 use holdfast_runtime::net::ConnectionInfo;
 use holdfast_runtime::timeout;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::Status;
@@ -40,6 +41,16 @@ const PING_MAX: Duration = Duration::from_secs(20);
 /// Time that a connection above its tenant's limit has to close after GOAWAY.
 const REFUSED_MAX: Duration = Duration::from_secs(3);
 
+/// Runs each request of a connection as a task, which begins in the connection's account.
+#[derive(Clone)]
+struct Executor(SharedAccount);
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executor {
+    fn execute(&self, request: F) {
+        self.0.spawn_request(request);
+    }
+}
+
 /// Serves the requests of `stream` until the client closes it. If `closing` completes or the client
 /// is told to reconnect, shuts down gracefully, which lets the requests in flight finish.
 pub(super) async fn serve(
@@ -48,7 +59,19 @@ pub(super) async fn serve(
     ends: ConnectionInfo,
     closing: impl Future,
 ) {
-    let builder = builder(port.has_pages());
+    let account = SharedAccount::new(port.accounts().unassigned().clone());
+    let serving = pin!(serve_in(account.clone(), port, stream, ends, closing));
+    account.schedule(TaskClass::Client, serving).await;
+}
+
+async fn serve_in(
+    account: SharedAccount,
+    port: Port,
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    ends: ConnectionInfo,
+    closing: impl Future,
+) {
+    let builder = builder(Executor(account), port.has_pages());
     let reconnect = Reconnect::default();
     // A connection above the limit of its tenant (a keyspace with its own CA) gets only errors.
     let is_refused = ends.refusal().is_some();
@@ -80,8 +103,8 @@ pub(super) async fn serve(
 
 /// Returns the settings of a connection. It may use HTTP/1.1 if the port serves plain HTTP
 /// (`has_pages`).
-fn builder(has_pages: bool) -> Builder<TokioExecutor> {
-    let mut builder = Builder::new(TokioExecutor::new());
+fn builder(executor: Executor, has_pages: bool) -> Builder<Executor> {
+    let mut builder = Builder::new(executor);
     // Without a timer, the head of a request could take forever.
     builder.http1().timer(TokioTimer::new());
     builder

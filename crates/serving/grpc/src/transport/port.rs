@@ -23,6 +23,7 @@ use holdfast_gateway::api::Gateway;
 use holdfast_gateway::roles::is_for_tenants;
 use holdfast_gateway::{DrainingBody, RequestName};
 use holdfast_runtime::Stop;
+use holdfast_runtime::account::Accounts;
 use holdfast_runtime::net::ConnectionInfo;
 use holdfast_wire::v1::kv_server::KvServer;
 use http::{Method, Request, Response, StatusCode, Version, header};
@@ -102,6 +103,10 @@ impl Port {
         let others = others.prepare();
         let pages = pages.map(Routes::prepare);
         Self { gateway, direct, others, pages, stop: Arc::new(stop) }
+    }
+
+    pub(super) fn accounts(&self) -> &Accounts {
+        self.gateway.accounts()
     }
 
     /// Returns whether the port serves plain HTTP, including HTTP/1.1.

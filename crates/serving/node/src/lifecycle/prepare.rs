@@ -15,6 +15,7 @@ use holdfast_model::{
     ClusterId, ClusterMap, KeyspaceDescriptor, NodeDescriptor, NodeId, RangeDescriptor, RangeEpoch,
     RangeId, RequestLimits, Revision, SYSTEM_KEYSPACE, Span,
 };
+use holdfast_runtime::account::Accounts;
 use holdfast_runtime::net::Listener;
 use holdfast_runtime::{Pool, Priority, Reactors};
 use holdfast_wire::v1;
@@ -59,6 +60,8 @@ pub(super) struct NodeResources {
     pub(super) shutdown_pool: Pool,
     /// One permit for each client connection that may still be opened.
     pub(super) connection_permits: Arc<Semaphore>,
+    /// The resources that each keyspace uses.
+    pub(super) accounts: Accounts,
     /// The memory for open watches.
     pub(super) watch_budget: WatchBudget,
     /// The queue of audit records; `None` if auditing is off.
@@ -119,6 +122,7 @@ pub(super) async fn prepare(
     }
     Ok(NodeResources {
         connection_permits: Arc::new(Semaphore::new(config.listen.connections_max)),
+        accounts: Accounts::default(),
         watch_budget: WatchBudget::new(config.admission.watch_bytes_max),
         audit: Audit::new(config.audit.settings()),
         config,

@@ -57,6 +57,7 @@ use holdfast_replica::{
     Admission, AppendBatcher, ApplyPools, BULK_THREADS, Deps, Failure, FatalHook, HostedReplica,
     Peers, Replica, ReplicaOptions, WatchHistory,
 };
+use holdfast_runtime::account::Accounts;
 use holdfast_runtime::{Deadline, Pool, Priority, Reactors, Stop, Workers};
 use holdfast_wire::system::v1::ReplicaDescriptor;
 use tokio::sync::Notify;
@@ -165,6 +166,8 @@ pub struct RegistryDeps {
     pub map: Arc<MapCache>,
     /// The threads that replicas run on.
     pub reactors: Reactors,
+    /// The accounts to which the replicas are charged.
+    pub accounts: Accounts,
     /// Threads that may wait for a disk.
     pub pool: Pool,
     /// Threads for the files of whole replicas: those that arrive, and those that are deleted.

@@ -26,6 +26,7 @@ use holdfast_env::Entropy;
 use holdfast_model::{ClusterMap, KeyspaceKind, NodeDescriptor, NodeId};
 use holdfast_replica::Replica;
 use holdfast_runtime::Deadline;
+use holdfast_runtime::account::Accounts;
 use holdfast_runtime::net::ConnectionInfo;
 use holdfast_runtime::request::{Panicked, contain};
 use holdfast_wire::peer::v1::forward_request::Work;
@@ -160,6 +161,11 @@ impl Gateway {
     /// The limits of requests.
     pub fn limits(&self) -> &Limits {
         &self.shared.parts.limits
+    }
+
+    /// The resources that each keyspace uses on this node.
+    pub fn accounts(&self) -> &Accounts {
+        &self.shared.parts.accounts
     }
 
     /// The users and roles of the cluster.
@@ -508,7 +514,7 @@ impl Services {
             shared.topology.clone(),
             shared.authorizer.clone(),
             router.clone(),
-            parts.admin.clone(),
+            parts,
         ));
         let kv = Arc::new(KvService {
             admission: admission.clone(),

@@ -239,6 +239,7 @@ pub(crate) fn gateway_of(forward: Arc<dyn ForwardSender>, roles: Arc<Roles>) -> 
         limits: Limits::default(),
         users: Settings::default(),
         arriving_bytes_max: 1 << 20,
+        accounts: holdfast_runtime::account::Accounts::default(),
         watch_budget: crate::WatchBudget::new(1 << 30),
         backup_bytes_per_second: 64 << 20,
         disk: Arc::new(crate::DiskReader::sharing(Pool::inline())),

@@ -1,0 +1,159 @@
+//! The run queues of one reactor: one for each account, served by deficit round robin.
+//!
+//! An account has *credit*, the CPU time that it may still use. Its tasks run as soon as tokio
+//! polls them while the credit is positive, and otherwise wait in its queue. When no waiting
+//! account has credit left, a new *round* adds a quantum to each. An account that needs little
+//! saves up credit, so its tasks wait only for the quanta of the busy accounts, however many tasks
+//! those have.
+//!
+//! Invariants:
+//! * A reactor is never idle while a task waits, so one account alone may use all of it.
+//! * Waiting tasks of one account and class run in the order in which they began to wait.
+//!
+//! Source: Shreedhar and Varghese, "Efficient fair queuing using deficit round robin", 1995.
+
+use std::collections::BTreeMap;
+use std::task::Waker;
+use std::time::Duration;
+
+use super::{Account, Resource, Waiting};
+
+/// Credit per round while accounts compete.
+const QUANTUM_NANOS: i64 = 250_000;
+/// Credit per round of an account that is alone. Short rounds would split its batches.
+const SOLE_QUANTUM_NANOS: i64 = 4_000_000;
+/// Credit that an account without waiting tasks can save up.
+const SAVED_NANOS_MAX: i64 = 2_000_000;
+/// Debt above this is forgiven, so that no account waits for long.
+const DEBT_NANOS_MAX: i64 = 50_000_000;
+/// Rounds without work after which the queue of an account is removed.
+const IDLE_ROUNDS_MAX: i64 = 256;
+/// Tasks of one account that are woken together. Those that find no credit left wait again.
+const WAKES_MAX: usize = 64;
+
+/// The kind of a task, which decides whether and where it waits in the queue of its account.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TaskClass {
+    /// Raft's votes, heartbeats and replication. It is charged, but never waits.
+    Consensus,
+    /// Other work of a replica, for which all clients of the keyspace wait. It precedes them.
+    Replica,
+    /// Connections, requests and watches.
+    Client,
+}
+
+/// The position of a waiting task in its queue.
+pub(super) type Ticket = (TaskClass, u64);
+
+/// The queues of the accounts that have recently used a reactor.
+#[derive(Default)]
+pub(super) struct RunQueues {
+    queues: Vec<RunQueue>,
+    last_ticket: u64,
+}
+
+struct RunQueue {
+    account: Account,
+    credit_nanos: i64,
+    idle_rounds: i64,
+    tasks: BTreeMap<Ticket, Waker>,
+    /// Set while tasks wait.
+    waiting: Option<Waiting>,
+}
+
+impl RunQueues {
+    /// Returns whether a task may run now. Otherwise it is queued, and `ticket` keeps its position.
+    pub(super) fn admit(
+        &mut self,
+        account: &Account,
+        class: TaskClass,
+        ticket: &mut Option<Ticket>,
+        waker: &Waker,
+    ) -> bool {
+        if class == TaskClass::Consensus {
+            return true;
+        }
+        let index = self.index_of(account);
+        let queue = &mut self.queues[index];
+        if queue.credit_nanos > 0 {
+            if let Some(ticket) = ticket.take() {
+                queue.tasks.remove(&ticket);
+            }
+            return true;
+        }
+        self.last_ticket += 1;
+        queue.tasks.insert(*ticket.get_or_insert((class, self.last_ticket)), waker.clone());
+        queue.waiting.get_or_insert_with(|| account.waiting_for(Resource::Cpu));
+        false
+    }
+
+    /// Deducts CPU time from the credit of `account`.
+    pub(super) fn charge(&mut self, account: &Account, time: Duration) {
+        let index = self.index_of(account);
+        let queue = &mut self.queues[index];
+        queue.credit_nanos = (queue.credit_nanos - time.as_nanos() as i64).max(-DEBT_NANOS_MAX);
+        queue.idle_rounds = 0;
+    }
+
+    /// Returns the CPU time that `account` may still use in this round.
+    pub(super) fn credit(&mut self, account: &Account) -> Duration {
+        let index = self.index_of(account);
+        Duration::from_nanos(self.queues[index].credit_nanos.max(0) as u64)
+    }
+
+    /// Removes the tasks that run next, and begins a round if necessary. Returns none only if no
+    /// task waits.
+    pub(super) fn next_tasks(&mut self) -> Vec<Waker> {
+        for queue in self.queues.iter_mut().filter(|queue| queue.tasks.is_empty()) {
+            queue.waiting = None;
+        }
+        let waiting = self.queues.iter().filter(|queue| !queue.tasks.is_empty());
+        let Some(credit_nanos) = waiting.map(|queue| queue.credit_nanos).max() else {
+            return Vec::new();
+        };
+        if credit_nanos <= 0 {
+            self.pay_off(-credit_nanos);
+        }
+        let mut next = Vec::new();
+        for queue in self.queues.iter_mut().filter(|queue| queue.credit_nanos > 0) {
+            let tasks = std::iter::from_fn(|| queue.tasks.pop_first());
+            next.extend(tasks.take(WAKES_MAX).map(|(_, waker)| waker));
+        }
+        next
+    }
+
+    /// Begins as many rounds as it takes to turn a debt of `debt_nanos` into credit.
+    fn pay_off(&mut self, debt_nanos: i64) {
+        let quantum = if self.queues.len() == 1 { SOLE_QUANTUM_NANOS } else { QUANTUM_NANOS };
+        let rounds = debt_nanos / quantum + 1;
+        self.queues.retain_mut(|queue| {
+            queue.credit_nanos += rounds * quantum;
+            if queue.tasks.is_empty() {
+                queue.credit_nanos = queue.credit_nanos.min(SAVED_NANOS_MAX);
+                queue.idle_rounds += rounds;
+            }
+            queue.idle_rounds <= IDLE_ROUNDS_MAX || !queue.tasks.is_empty()
+        });
+    }
+
+    /// Returns the index of the queue of `account`, which is created if necessary. A queue moves
+    /// forward whenever it is used, so that the search for busy accounts is short.
+    fn index_of(&mut self, account: &Account) -> usize {
+        let found = self.queues.iter().position(|queue| queue.account == *account);
+        let index = found.unwrap_or_else(|| {
+            self.queues.push(RunQueue {
+                account: account.clone(),
+                credit_nanos: SAVED_NANOS_MAX,
+                idle_rounds: 0,
+                tasks: BTreeMap::new(),
+                waiting: None,
+            });
+            self.queues.len() - 1
+        });
+        if index > 1 {
+            self.queues.swap(index, index / 2);
+            return index / 2;
+        }
+        index
+    }
+}
