@@ -265,6 +265,14 @@ groups:
         annotations:
           summary: "Tenant {{ $labels.keyspace }} keeps reaching its connection limit; raise it with `holdfast tenant alter --connections`."
 
+      - alert: HoldfastKeyspaceThrottled
+        # Waiting for a rate limit is intended, and does not count.
+        expr: max by (job, keyspace, resource) (rate(holdfast_keyspace_wait_seconds_total{keyspace!="",resource!="rate"}[5m])) > 0.5
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Keyspace {{ $labels.keyspace }} waits for {{ $labels.resource }} {{ $value | humanizePercentage }} of the time; find the busiest keyspace in the console, and limit its rate or add capacity."
+
       - alert: HoldfastClockSkew
         # The threshold is the default of cluster.max_clock_offset_ms.
         expr: abs(holdfast_clock_offset_seconds) > 0.5

@@ -272,6 +272,18 @@ tests:
           - { labels: '{alertname="HoldfastTenantCertificateEnds"}', value: 1 }
           - { labels: '{alertname="HoldfastTenantConnectionsRefused"}', value: 1 }
 
+  - name: a keyspace waits for its rate limit, and later for CPU time
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_keyspace_wait_seconds_total{instance="a",keyspace="prod",resource="rate"}', values: 0+60x50 }
+      - { series: 'holdfast_keyspace_wait_seconds_total{instance="a",keyspace="prod",resource="cpu"}', values: 0+20x24 530+50x25 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 35m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 49m
+        exp_samples:
+          - { labels: '{alertname="HoldfastKeyspaceThrottled"}', value: 1 }
+
   - name: a host has a wrong clock, few file descriptors and a slow audit log
     interval: 1m
     input_series:

@@ -221,8 +221,10 @@ async fn end_lease(client: &Client) -> Result<()> {
 }
 
 /// Metrics that change only on a busy node.
-const STORAGE: [&str; 33] = [
+const STORAGE: [&str; 35] = [
     "holdfast_blocking_queue",
+    "holdfast_keyspace_memory_bytes",
+    "holdfast_keyspace_wait_seconds",
     "holdfast_in_flight_bytes",
     "holdfast_disk_available_bytes",
     "holdfast_disk_available_inodes",

@@ -158,6 +158,7 @@ pub(super) fn metrics(
     Metrics::new(MetricSources {
         map: map.clone(),
         activities: Arc::default(),
+        accounts: resources.accounts.clone(),
         registry: registry.clone(),
         transport: transport.clone(),
         system: system.clone(),

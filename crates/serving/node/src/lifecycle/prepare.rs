@@ -107,10 +107,9 @@ pub(super) async fn prepare(
     });
     let (clients, peer) = bound.await.map_err(|e| StartError::System(e.to_string()))??;
     // On the pool, so that health checks and signals are still handled if the disk hangs.
-    let environment = platform.environment.clone();
+    let own = platform.clone();
     let dir = data_dir.clone();
-    let newest = platform.newest_version;
-    let opened = pool.run(move || open_directory(&environment, &dir, newest)).await;
+    let opened = pool.run(move || open_directory(&own.environment, &dir, own.newest_version)).await;
     let (locked_dir, identity, map) = opened.map_err(|e| StartError::System(e.to_string()))??;
     if let (Some((found, _)), Some(expected)) = (identity.membership(), config.cluster.expected())
         && found != expected

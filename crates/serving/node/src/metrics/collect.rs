@@ -15,10 +15,11 @@ use holdfast_gateway::{DiskReader, MapCache, WatchBudget};
 use holdfast_journal::{SYNC_TIMES, SyncTimes};
 use holdfast_replica::{Role, role_name};
 use holdfast_runtime::Pool;
+use holdfast_runtime::account::Accounts;
 use holdfast_wire::v1;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{
-    DescriptorEncoder, EncodeGaugeValue, EncodeLabelSet, NoLabelSet,
+    DescriptorEncoder, EncodeCounterValue, EncodeGaugeValue, EncodeLabelSet, NoLabelSet,
 };
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Unit;
@@ -35,6 +36,8 @@ pub struct MetricSources {
     pub map: Arc<MapCache>,
     /// The request statistics of each keyspace.
     pub activities: Arc<Activities>,
+    /// The resources that each keyspace uses.
+    pub accounts: Accounts,
     /// The local replicas, with the journal and the storage engines.
     pub registry: Registry,
     pub transport: Transport,
@@ -101,11 +104,11 @@ impl MetricsWriter<'_> {
         encoder.encode_gauge(value)
     }
 
-    pub fn counters<L: EncodeLabelSet>(
+    pub fn counters<L: EncodeLabelSet, V: EncodeCounterValue>(
         &mut self,
         name: &str,
         help: &str,
-        values: impl IntoIterator<Item = (L, u64)>,
+        values: impl IntoIterator<Item = (L, V)>,
     ) -> EncodeResult {
         let mut encoder = self.0.encode_descriptor(name, help, None, MetricType::Counter)?;
         for (labels, value) in values {

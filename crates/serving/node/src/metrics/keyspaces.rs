@@ -1,5 +1,5 @@
-//! The metrics of each keyspace: its requests, size and watches. A keyspace has at most 32 time
-//! series, and 2 if it is unused.
+//! The metrics of each keyspace: its requests, size, watches and resource usage. A keyspace has at
+//! most 38 time series, and 8 if it is unused.
 //!
 //! [`MetricSources`] has the node's components.
 
@@ -20,6 +20,7 @@ const BUCKETS_JOINED: usize = 3;
 pub(super) fn encode(sources: &MetricSources, page: &mut MetricsWriter<'_>) -> EncodeResult {
     let map = sources.map.load();
     requests(sources, &map, page)?;
+    usage(sources, &map, page)?;
     let labeled = || map.keyspaces.values().map(|one| ([("keyspace", one.name.as_str())], one.id));
     let watches = sources.watch_budget.open_watches();
     let watches = labeled().map(|(label, id)| (label, watches.get(&id).copied().unwrap_or(0)));
@@ -57,6 +58,29 @@ fn requests(
         series.encode_histogram::<NoLabelSet>(sum, count, &joined(latency), None)?;
     }
     Ok(())
+}
+
+fn usage(sources: &MetricSources, map: &ClusterMap, page: &mut MetricsWriter<'_>) -> EncodeResult {
+    let mut accounts = sources.accounts.list();
+    // An idle connection can keep the account of a dropped keyspace.
+    accounts.retain(|account| map.keyspaces.contains_key(account.keyspace()));
+    accounts.push(sources.accounts.unassigned().clone());
+    let all: Vec<_> =
+        accounts.iter().map(|one| (("keyspace", one.keyspace()), one.usage())).collect();
+    let cpu = all.iter().map(|(label, usage)| ([*label], usage.cpu.as_secs_f64()));
+    page.counters("keyspace_cpu_seconds", "CPU time of the keyspace on the reactors", cpu)?;
+    let memory = all.iter().map(|(label, usage)| ([*label], usage.memory_bytes));
+    let help = "Memory held by the keyspace's requests, responses and events";
+    page.gauges("keyspace_memory_bytes", help, memory)?;
+    let retained = all.iter().map(|(label, usage)| ([*label], usage.retained_bytes));
+    let help = "Data and history that the keyspace's replicas on this node retain";
+    page.gauges("keyspace_retained_bytes", help, retained)?;
+    let waits = all.iter().flat_map(|(label, usage)| {
+        [("cpu", usage.cpu_wait), ("memory", usage.memory_wait), ("rate", usage.rate_wait)]
+            .map(|(resource, time)| ([*label, ("resource", resource)], time.as_secs_f64()))
+    });
+    let help = "Time during which work of the keyspace waited for the resource";
+    page.counters("keyspace_wait_seconds", help, waits)
 }
 
 /// Returns the upper bound and the count of each reported bucket.

@@ -452,6 +452,8 @@ impl Registry {
             self.transfer_blocked_leaderships();
             if tick == 0 {
                 self.forget_deleted_forks();
+                let map = self.inner.deps.map.load();
+                self.inner.deps.accounts.retain(|keyspace| map.keyspaces.contains_key(keyspace));
             }
             let retired = self.inner.store.journal.retired_groups();
             for (number, hosted) in self.hosted().values().enumerate() {
