@@ -469,6 +469,7 @@ impl NetSnapshot<TypeConfig> for Network {
             return Err(self.failed(&error, action, ttl).into());
         }
         if self.shared.leadership.is_distrusted() {
+            self.permit = None;
             let error = PeerError::Refused("this replica has diverged from the others".into());
             return Err(self.failed(&error, action, ttl).into());
         }
@@ -493,8 +494,8 @@ impl NetSnapshot<TypeConfig> for Network {
         let hold = snapshot.meta.last_log_id.map(|last| PurgeHold::new(&self.shared, last.index));
         let shared = &self.shared;
         let node = self.shared.node;
-        // A failure that takes no time must count as unreachable, for which openraft pauses. It
-        // retries network errors at once, and each wait for a permit resets its count of them.
+        // A failure may take no time, so it must count as unreachable, for which openraft pauses.
+        // It retries network errors at once, and each wait for a permit resets its count of them.
         let outgoing = snapshot::outgoing(&self.address, node, &vote, snapshot, &shared.health)
             .map_err(|e| StreamingError::from(Unreachable::new(&e)))?;
         let sending = deliver(shared, &self.address, &outgoing, permit);
@@ -505,9 +506,9 @@ impl NetSnapshot<TypeConfig> for Network {
                 Err(self.failed(&error, action, ttl).into())
             }
             sent = sending => {
-                let sent = sent.map_err(|e| self.failed(&e, action, ttl))?;
+                let sent = sent.map_err(|e| StreamingError::from(Unreachable::new(&e)))?;
                 let vote = convert::vote_from_wire(sent.vote.as_ref())
-                    .map_err(|e| StreamingError::from(NetworkError::new(&e)))?;
+                    .map_err(|e| StreamingError::from(Unreachable::new(&e)))?;
                 // Added before the hold is released, so that nothing is purged in between.
                 shared.catch_ups.add(self.address.to);
                 drop(hold);

@@ -331,6 +331,17 @@ async fn snapshot_is_retried_with_a_pause_while_the_journal_is_full() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn snapshot_that_breaks_before_its_first_byte_is_retried_with_a_pause() {
+    let (cluster, _away) = log_held_by_a_snapshot().await;
+    cluster.net.contended_permits.store(true, Ordering::Relaxed);
+    *cluster.net.breaks_after.lock() = Some(0);
+    cluster.net.stuck_snapshots.store(false, Ordering::Relaxed);
+    sleep(Duration::from_secs(2)).await;
+    let attempts = cluster.net.breaks.load(Ordering::Relaxed);
+    assert!((1..=50).contains(&attempts), "{attempts} attempts");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_follower_needs_one_snapshot_however_much_was_written_meanwhile() {
     let (cluster, away) = log_held_by_a_snapshot().await;
     // Long enough for the leader to check several times whether the log is worth keeping.
