@@ -2,9 +2,9 @@
 //!
 //! tokio's own blocking pool serves all purposes, with up to 512 threads and an unbounded queue: a
 //! slow disk then shows as memory growth far from its cause. A pool here has one purpose, a size,
-//! and a queue that refuses jobs when it is full.
+//! and a queue that refuses jobs when it is full. The queue is a [`FairQueue`]: each keyspace has
+//! its own limit, and its jobs alternate with those of the others.
 
-use std::collections::VecDeque;
 use std::fmt;
 use std::io;
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use holdfast_env::lock::{Condvar, Mutex};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
 
+use crate::account::{Account, FairQueue};
 use crate::request::{RequestId, contained};
 use crate::workers::StepDelay;
 use crate::{Priority, Thread, sleep, thread};
@@ -57,7 +58,7 @@ impl Drop for InterestGuard {
 
 #[derive(Default)]
 struct Queue {
-    jobs: VecDeque<Job>,
+    jobs: FairQueue<(Job, Option<Account>)>,
     is_stopping: bool,
 }
 
@@ -109,7 +110,8 @@ impl Drop for Inner {
 }
 
 impl Pool {
-    /// Starts `threads` threads called `name-0`, `name-1`, …; at most `queue_max` jobs wait.
+    /// Starts `threads` threads called `name-0`, `name-1`, …; at most `queue_max` jobs of
+    /// each account wait.
     ///
     /// # Errors
     /// The system cannot start a thread.
@@ -280,11 +282,9 @@ impl Inner {
         if queue.is_stopping {
             return Err(PoolError::Stopped);
         }
-        if queue.jobs.len() >= limit {
-            return Err(PoolError::Full);
-        }
-        queue.jobs.push_back(job);
+        let queued = queue.jobs.push((job, Account::current()), 1, limit);
         drop(queue);
+        queued.map_err(|_| PoolError::Full)?;
         match &self.tasks {
             None => self.shared.work.notify_one(),
             Some(Tasks { handle, delay, permits }) => {
@@ -313,21 +313,24 @@ impl Shared {
     }
 
     fn run(&self) {
-        while let Some(job) = self.next() {
-            run_job(job);
+        while let Some((job, account)) = self.next() {
+            match account {
+                Some(account) => account.charge_blocking(|| run_job(job)),
+                None => run_job(job),
+            }
         }
     }
 
-    /// Runs the job that has waited longest; returns whether there was one.
+    /// Runs the next job; returns whether there was one.
     fn run_one(&self) -> bool {
-        let job = self.queue.lock().jobs.pop_front();
-        job.map(run_job).is_some()
+        let job = self.queue.lock().jobs.pop();
+        job.map(|(job, _)| run_job(job)).is_some()
     }
 
-    fn next(&self) -> Option<Job> {
+    fn next(&self) -> Option<(Job, Option<Account>)> {
         let mut queue = self.queue.lock();
         loop {
-            if let Some(job) = queue.jobs.pop_front() {
+            if let Some(job) = queue.jobs.pop() {
                 return Some(job);
             }
             if queue.is_stopping {
@@ -352,7 +355,7 @@ impl ScheduledJob {
 
 impl Drop for ScheduledJob {
     fn drop(&mut self) {
-        let job = self.0.take().and_then(|shared| shared.queue.lock().jobs.pop_front());
+        let job = self.0.take().and_then(|shared| shared.queue.lock().jobs.pop());
         // Dropped after the lock is released: what a job holds may give the pool more work.
         drop(job);
     }

@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::account::Account;
+use crate::account::Scheduled;
 use crate::{BoxFuture, timeout};
 
 /// Boxes a future, so that the code that runs tasks is compiled once for each type of result and
@@ -21,24 +21,20 @@ fn boxed<T>(future: impl Future<Output = T> + Send + 'static) -> BoxFuture<'stat
 /// Runs `future` as a task of the current runtime; it continues if the handle is dropped. In a
 /// component that can be stopped, prefer [`Tasks::spawn`].
 ///
-/// The task works for the [`Account`] of the caller. The other ways to spawn pass on no account.
+/// The task works for the [account](crate::account) of the caller.
 ///
 /// # Panics
 /// Outside of a runtime.
 pub fn spawn<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
-    let future = boxed(future);
-    match Account::current() {
-        Some(account) => tokio::spawn(account.schedule(future)),
-        None => tokio::spawn(future),
-    }
+    tokio::spawn(Scheduled::inherit(boxed(future)))
 }
 
-/// Runs `future` as a task of the runtime behind `handle`.
+/// As [`spawn`], on the runtime behind `handle`.
 pub fn spawn_on<T: Send + 'static>(
     handle: &Handle,
     future: impl Future<Output = T> + Send + 'static,
 ) -> JoinHandle<T> {
-    handle.spawn(boxed(future))
+    handle.spawn(Scheduled::inherit(boxed(future)))
 }
 
 /// Lets the other tasks of this runtime run once.
@@ -77,6 +73,8 @@ impl Stop {
 pub struct StillRunning(pub usize);
 
 /// A set of tasks that are asked to stop together and waited for. Clones are the same set.
+///
+/// Its tasks belong to a component, so they do not inherit the account of the caller.
 #[derive(Clone, Debug, Default)]
 pub struct Tasks {
     tracker: TaskTracker,

@@ -22,6 +22,7 @@ use holdfast_gateway::api::{
 use holdfast_gateway::{convert, response_deadline};
 use holdfast_kv::{RevisionEvents, UNPACKED_EVENTS_MAX};
 use holdfast_model::{RangeId, Revision};
+use holdfast_runtime::account::checkpoint;
 use holdfast_runtime::request::{Panicked, contain};
 use holdfast_runtime::{spawn, yield_now};
 use holdfast_wire::v1::{self, watch_request::Request as RequestKind};
@@ -164,6 +165,7 @@ impl Multiplexer {
         let mut reading = true;
         let (mut last_id, mut in_a_row) = (0, 0);
         while reading || !self.watches.is_empty() {
+            checkpoint().await;
             let is_full = self.sender.is_full();
             let batch = tokio::select! {
                 request = requests.next(), if reading => match request {

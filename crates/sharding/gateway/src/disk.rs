@@ -1,8 +1,8 @@
 //! The thread pools for reads that may block on the disk.
 //!
-//! Each kind of read has its own threads, so that no kind blocks the others. A *tenant* (an etcd
-//! keyspace with its own CA) gets at most half of the threads for scans. A read stops when its
-//! request completes, is canceled or times out.
+//! Each kind of read has its own threads, so that no kind blocks the others. The reads of
+//! different keyspaces alternate. A read stops when its request completes, is canceled or times
+//! out.
 //!
 //! Pools are sized by the number of *reactors*, the threads that run replicas and connections.
 
@@ -13,10 +13,8 @@ use holdfast_kv as kv;
 use holdfast_runtime::request::RequestId;
 use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{BoxFuture, CallerInterest, Deadline, Pool, PoolError, Priority, Workers};
-use tokio::sync::OwnedSemaphorePermit;
 
 use crate::errors::ApiError;
-use crate::keyed_semaphore::KeyedSemaphore;
 
 /// Threads for lookups, per reactor: they wait for the disk most of the time, and a disk serves
 /// many reads at once.
@@ -29,7 +27,7 @@ const THREADS_MIN: usize = 4;
 const THREADS_MAX: usize = 128;
 /// Threads for the pages of backups, and other work in the background.
 pub(crate) const BACKUP_THREADS: usize = 2;
-/// Reads of one kind that may wait for a thread.
+/// Reads of one kind and keyspace that may wait for a thread.
 pub const READS_MAX: usize = 4_096;
 /// Time that a caller should wait after it was refused because of [`READS_MAX`].
 const RETRY_AFTER: Duration = Duration::from_millis(100);
@@ -54,9 +52,6 @@ pub struct DiskReader {
     scans: Pool,
     full_scans: Pool,
     backups: Pool,
-    /// Limits each tenant to `scans_per_tenant` concurrent scans.
-    tenants: KeyedSemaphore<String>,
-    scans_per_tenant: usize,
 }
 
 impl DiskReader {
@@ -72,44 +67,18 @@ impl DiskReader {
             scans: workers.pool("scans", threads(SCAN_THREADS_PER_REACTOR), READS_MAX)?,
             full_scans: workers.pool("counts", 1, READS_MAX)?,
             backups: workers.pool_with_priority("backups", low, BACKUP_THREADS, READS_MAX)?,
-            tenants: KeyedSemaphore::default(),
-            scans_per_tenant: threads(SCAN_THREADS_PER_REACTOR) / 2,
         })
     }
 
     /// Uses `pool` for all kinds of reads.
     #[cfg(test)]
     pub(crate) fn sharing(pool: Pool) -> Self {
-        Self {
-            lookups: pool.clone(),
-            scans: pool.clone(),
-            full_scans: pool.clone(),
-            backups: pool,
-            tenants: KeyedSemaphore::default(),
-            scans_per_tenant: 1,
-        }
+        Self { lookups: pool.clone(), scans: pool.clone(), full_scans: pool.clone(), backups: pool }
     }
 
     /// Returns the number of reads that wait for a thread.
     pub fn queued(&self) -> usize {
         [&self.lookups, &self.scans, &self.full_scans, &self.backups].map(Pool::queued).iter().sum()
-    }
-
-    /// Waits until `tenant` may start another scan. Keep the result until that has finished.
-    ///
-    /// # Errors
-    /// [`ApiError::Deadline`].
-    pub(crate) async fn scan_permit(
-        &self,
-        tenant: String,
-        deadline: Deadline,
-    ) -> Result<Option<OwnedSemaphorePermit>, ApiError> {
-        let permit = self.tenants.semaphore(tenant, self.scans_per_tenant).acquire_owned();
-        let late = |_| ApiError::Deadline("earlier scans of the tenant took too long".into());
-        // Attributes the time from here on to a stage in the log of slow requests.
-        let _wait = stages::wait(Stage::Admission);
-        // The semaphore is never closed.
-        Ok(deadline.limit(permit).await.map_err(late)?.ok())
     }
 
     /// Serves [`crate::api::Gateway::in_background`].

@@ -11,9 +11,12 @@
 //! Only the threads of [`Reactors::start`](crate::Reactors::start) measure and schedule. A
 //! simulation has none, so its order of tasks does not depend on real time.
 
+mod fair_queue;
 mod queues;
 mod reactor;
 mod scheduled;
+#[cfg(test)]
+mod tests;
 mod waits;
 
 use std::collections::BTreeMap;
@@ -23,6 +26,7 @@ use std::time::Duration;
 
 use holdfast_env::lock::Mutex;
 
+pub use fair_queue::FairQueue;
 pub use queues::TaskClass;
 pub(crate) use reactor::schedule;
 pub use reactor::{checkpoint, poll_checkpoint};
@@ -55,7 +59,7 @@ struct Ledger {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Usage {
-    /// The CPU time of the keyspace's tasks on the reactors.
+    /// The CPU time of the keyspace's tasks, and of their jobs in thread pools.
     pub cpu: Duration,
     /// The memory that its requests, responses and events hold now.
     pub memory_bytes: u64,
@@ -163,6 +167,13 @@ impl Account {
             memory_wait: self.wait_timer(Resource::Memory).total(),
             rate_wait: self.wait_timer(Resource::Rate).total(),
         }
+    }
+
+    /// Runs `work` on a thread that is not a reactor, and charges its CPU time.
+    pub(crate) fn charge_blocking(&self, work: impl FnOnce()) {
+        let before = reactor::thread_cpu_time();
+        work();
+        self.add_cpu(reactor::thread_cpu_time().saturating_sub(before));
     }
 
     fn add_cpu(&self, time: Duration) {

@@ -87,11 +87,14 @@ impl RunQueues {
         false
     }
 
-    /// Deducts CPU time from the credit of `account`.
-    pub(super) fn charge(&mut self, account: &Account, time: Duration) {
+    /// Deducts CPU time from the credit of `account`. Consensus causes no debt: it never waits, so
+    /// it could keep the other tasks of its account waiting forever.
+    pub(super) fn charge(&mut self, account: &Account, class: TaskClass, time: Duration) {
         let index = self.index_of(account);
         let queue = &mut self.queues[index];
-        queue.credit_nanos = (queue.credit_nanos - time.as_nanos() as i64).max(-DEBT_NANOS_MAX);
+        let is_consensus = class == TaskClass::Consensus;
+        let floor = if is_consensus { queue.credit_nanos.min(1) } else { -DEBT_NANOS_MAX };
+        queue.credit_nanos = (queue.credit_nanos - time.as_nanos() as i64).max(floor);
         queue.idle_rounds = 0;
     }
 

@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::Account;
-use super::queues::{RunQueues, TaskClass, Ticket};
+use super::queues::{RunQueues, Ticket};
+use super::scheduled::Payer;
 use crate::yield_now;
 
 /// Time for which a step may run before a [`checkpoint`] ends it, even without credit.
@@ -20,12 +21,12 @@ const CPU_CLOCK_INTERVAL: Duration = Duration::from_micros(250);
 
 thread_local! {
     static THREAD: RefCell<ThreadState> =
-        const { RefCell::new(ThreadState { current: None, scheduler: None }) };
+        const { RefCell::new(ThreadState { payer: Payer::NONE, scheduler: None }) };
 }
 
 struct ThreadState {
-    /// The account of the step in progress.
-    current: Option<Account>,
+    /// The payer of the step in progress.
+    payer: Payer,
     /// `None` on a thread that is not a reactor.
     scheduler: Option<Scheduler>,
 }
@@ -78,7 +79,8 @@ pub async fn checkpoint() {
 /// Polls a [`checkpoint`]. If it is pending, the task has been woken already.
 pub fn poll_checkpoint(context: &mut Context<'_>) -> Poll<()> {
     let is_due = THREAD.with_borrow_mut(|thread| {
-        let (Some(account), Some(scheduler)) = (&thread.current, &mut thread.scheduler) else {
+        let (Some(account), Some(scheduler)) = (&thread.payer.account, &mut thread.scheduler)
+        else {
             return false;
         };
         let step = scheduler.step_began.elapsed();
@@ -91,71 +93,82 @@ pub fn poll_checkpoint(context: &mut Context<'_>) -> Poll<()> {
     Poll::Ready(())
 }
 
-/// Returns whether a task of `account` may run now; otherwise `waker` is woken when it may.
-pub(super) fn admit(
-    account: &Account,
-    class: TaskClass,
-    ticket: &mut Option<Ticket>,
-    waker: &Waker,
-) -> bool {
-    let admit = |scheduler: &mut Scheduler| {
-        let is_admitted = scheduler.queues.admit(account, class, ticket, waker);
-        if !is_admitted && let Some(idle) = scheduler.idle.take() {
-            idle.wake();
-        }
-        is_admitted
-    };
-    with_scheduler(admit).unwrap_or(true)
-}
-
-/// Ends the step in progress, and begins one for `next`. Returns the account of the ended step.
-pub(super) fn switch(next: Option<Account>) -> Option<Account> {
+/// Begins a step for `payer`, and swaps that with the payer of the calling task. Returns false if
+/// it has to wait; `waker` is then woken when it may run.
+pub(super) fn begin_step(payer: &mut Payer, ticket: &mut Option<Ticket>, waker: &Waker) -> bool {
     THREAD.with_borrow_mut(|thread| {
-        if let Some(scheduler) = &mut thread.scheduler {
-            scheduler.end_step(thread.current.as_ref());
+        if let (Some(account), Some(scheduler)) = (&payer.account, &mut thread.scheduler)
+            && !scheduler.queues.admit(account, payer.class, ticket, waker)
+        {
+            scheduler.idle.take().into_iter().for_each(Waker::wake);
+            return false;
         }
-        std::mem::replace(&mut thread.current, next)
+        thread.swap(payer);
+        true
     })
 }
 
-/// Moves the step in progress to `account`, if it has another one.
+/// Ends a step, and undoes the swap of [`begin_step`].
+pub(super) fn end_step(outer: &mut Payer) {
+    THREAD.with_borrow_mut(|thread| thread.swap(outer));
+}
+
+/// Moves the calling task and its connection to `account`, if the task has another one.
 pub(super) fn enter(account: Account) {
-    if THREAD.with_borrow(|thread| thread.current.as_ref().is_some_and(|it| *it != account)) {
-        switch(Some(account));
-    }
+    THREAD.with_borrow_mut(|thread| {
+        if thread.payer.account.as_ref().is_some_and(|current| *current != account) {
+            thread.charge_step();
+            thread.payer.owner.iter().for_each(|owner| owner.set(Some(account.clone())));
+            thread.payer.account = Some(account);
+        }
+    });
 }
 
-/// Returns the account of the step in progress, if `is_wanted` accepts it.
+/// Returns the payer of the calling task.
+pub(super) fn payer() -> Payer {
+    THREAD.with_borrow(|thread| thread.payer.clone())
+}
+
+/// Returns the account of the calling task, if `is_wanted` accepts it.
 pub(super) fn current_if(is_wanted: impl FnOnce(&Account) -> bool) -> Option<Account> {
-    THREAD.with_borrow(|thread| thread.current.as_ref().filter(|it| is_wanted(it)).cloned())
+    THREAD.with_borrow(|thread| thread.payer.account.as_ref().filter(|it| is_wanted(it)).cloned())
 }
 
-/// Whether the step in progress has an account, and it is not that of `keyspace`.
+/// Whether the calling task has an account, and it is not that of `keyspace`.
 pub(super) fn works_for_other_than(keyspace: &str) -> bool {
-    THREAD.with_borrow(|thread| thread.current.as_ref().is_some_and(|it| it.keyspace() != keyspace))
+    let is_other = |account: &Account| account.keyspace() != keyspace;
+    THREAD.with_borrow(|thread| thread.payer.account.as_ref().is_some_and(is_other))
 }
 
 fn with_scheduler<T>(work: impl FnOnce(&mut Scheduler) -> T) -> Option<T> {
     THREAD.with_borrow_mut(|thread| thread.scheduler.as_mut().map(work))
 }
 
-impl Scheduler {
-    /// Charges the step in progress to `account`. The CPU clock caps a long step, so that an
-    /// account does not pay for the time in which the kernel ran another thread.
-    fn end_step(&mut self, account: Option<&Account>) {
+impl ThreadState {
+    fn swap(&mut self, payer: &mut Payer) {
+        if self.payer.account.is_some() || payer.account.is_some() {
+            self.charge_step();
+        }
+        std::mem::swap(&mut self.payer, payer);
+    }
+
+    /// Charges the step in progress, and begins the next. The CPU clock caps a long step, so that
+    /// an account does not pay for the time in which the kernel ran another thread.
+    fn charge_step(&mut self) {
+        let Some(scheduler) = &mut self.scheduler else { return };
         let now = Instant::now();
-        let mut step = now - std::mem::replace(&mut self.step_began, now);
-        let Some(account) = account else { return };
-        let (cpu_before, read_at) = self.cpu_clock;
+        let mut step = now - std::mem::replace(&mut scheduler.step_began, now);
+        let Some(account) = &self.payer.account else { return };
+        let (cpu_before, read_at) = scheduler.cpu_clock;
         if now - read_at >= CPU_CLOCK_INTERVAL {
-            self.cpu_clock = (thread_cpu_time(), now);
-            step = step.min(self.cpu_clock.0.saturating_sub(cpu_before));
+            scheduler.cpu_clock = (thread_cpu_time(), now);
+            step = step.min(scheduler.cpu_clock.0.saturating_sub(cpu_before));
         }
         account.add_cpu(step);
-        self.queues.charge(account, step);
+        scheduler.queues.charge(account, self.payer.class, step);
     }
 }
 
-fn thread_cpu_time() -> Duration {
+pub(super) fn thread_cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }

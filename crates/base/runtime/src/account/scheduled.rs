@@ -21,31 +21,33 @@ pub struct SharedAccount(Arc<Mutex<Option<Account>>>);
 pub struct Scheduled<F> {
     future: F,
     payer: Payer,
-    class: TaskClass,
+    /// Whether each poll takes its account from [`Payer::owner`].
+    follows_owner: bool,
     /// Set while it waits.
     ticket: Option<Ticket>,
 }
 
-#[derive(Debug)]
-enum Payer {
-    /// A request, which may [enter](Account::enter) another account. Its connection follows it.
-    Request {
-        account: Option<Account>,
-        connection: Option<SharedAccount>,
-    },
-    Shared(SharedAccount),
+/// The account that a future works for. Tasks that it spawns inherit this.
+#[derive(Clone, Debug)]
+pub(super) struct Payer {
+    pub account: Option<Account>,
+    pub class: TaskClass,
+    /// The connection or replica. It follows a future that [enters](Account::enter) an account.
+    pub owner: Option<SharedAccount>,
 }
 
-/// A poll for an account. Dropping it restores the account of the caller, even after a panic.
-struct Step {
-    outer: Option<Option<Account>>,
+/// A poll in progress, during which the thread has the payer. Dropping this swaps it back, even
+/// after a panic.
+struct Step<'a>(&'a mut Payer);
+
+impl Payer {
+    pub const NONE: Self = Self { account: None, class: TaskClass::Client, owner: None };
 }
 
 impl Account {
     /// Makes `future` work for this account, as a client's request.
     pub fn schedule<F>(self, future: F) -> Scheduled<F> {
-        let payer = Payer::Request { account: Some(self), connection: None };
-        Scheduled { future, payer, class: TaskClass::Client, ticket: None }
+        Scheduled::new(Payer { account: Some(self), ..Payer::NONE }, future)
     }
 }
 
@@ -67,15 +69,27 @@ impl SharedAccount {
 
     /// Makes `future` work for the account that this has at each poll.
     pub fn schedule<F>(&self, class: TaskClass, future: F) -> Scheduled<F> {
-        Scheduled { future, payer: Payer::Shared(self.clone()), class, ticket: None }
+        let payer = Payer { account: None, class, owner: Some(self.clone()) };
+        Scheduled { future, payer, follows_owner: true, ticket: None }
     }
 
     /// Runs a request of this connection as a task, which works for the connection's account. If
     /// the request enters another account, the connection follows.
     pub fn spawn_request(&self, future: impl Future<Output = ()> + Send + 'static) {
-        let payer = Payer::Request { account: self.get(), connection: Some(self.clone()) };
+        let payer = Payer { account: self.get(), owner: Some(self.clone()), ..Payer::NONE };
         let future: BoxFuture<'static, ()> = Box::pin(future);
-        tokio::spawn(Scheduled { future, payer, class: TaskClass::Client, ticket: None });
+        tokio::spawn(Scheduled::new(payer, future));
+    }
+}
+
+impl<F> Scheduled<F> {
+    /// Makes `future` work for the account of the calling task, if that has one.
+    pub fn inherit(future: F) -> Self {
+        Self::new(reactor::payer(), future)
+    }
+
+    fn new(payer: Payer, future: F) -> Self {
+        Self { future, payer, follows_owner: false, ticket: None }
     }
 }
 
@@ -83,38 +97,23 @@ impl<F: Future + Unpin> Future for Scheduled<F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
-        let Self { future, payer, class, ticket } = self.get_mut();
-        let account = match payer {
-            Payer::Request { account, .. } => account.clone(),
-            Payer::Shared(shared) => shared.get(),
-        };
-        if let Some(account) = &account
-            && !reactor::admit(account, *class, ticket, context.waker())
-        {
+        let Self { future, payer, follows_owner, ticket } = self.get_mut();
+        if *follows_owner && let Some(owner) = &payer.owner {
+            let account = owner.0.lock();
+            if *account != payer.account {
+                payer.account.clone_from(&account);
+            }
+        }
+        if !reactor::begin_step(payer, ticket, context.waker()) {
             return Poll::Pending;
         }
-        let step = Step { outer: Some(reactor::switch(account)) };
-        let polled = Pin::new(future).poll(context);
-        let entered = step.end();
-        if let Payer::Request { account, connection } = payer
-            && entered != *account
-        {
-            connection.iter().for_each(|connection| connection.set(entered.clone()));
-            *account = entered;
-        }
-        polled
+        let _step = Step(payer);
+        Pin::new(future).poll(context)
     }
 }
 
-impl Step {
-    /// Returns the account that the poll worked for in the end.
-    fn end(mut self) -> Option<Account> {
-        self.outer.take().and_then(reactor::switch)
-    }
-}
-
-impl Drop for Step {
+impl Drop for Step<'_> {
     fn drop(&mut self) {
-        self.outer.take().and_then(reactor::switch);
+        reactor::end_step(self.0);
     }
 }

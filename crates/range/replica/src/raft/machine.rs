@@ -19,6 +19,7 @@
 //! leader removes due data with an `Expire` command. The *expiry index* lists such data by time.
 
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -30,6 +31,7 @@ use holdfast_env::{defect, with_descriptor_retries};
 use holdfast_journal::Journal;
 use holdfast_kv::{ApplyResult, Kind, LogEntry, PreparedEntries, ReadPoint, Reader, StateMachine};
 use holdfast_lsm::Engine;
+use holdfast_runtime::account::TaskClass;
 use holdfast_runtime::{Pool, PoolError};
 use holdfast_watch::Hub;
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -619,22 +621,26 @@ impl RaftStateMachine<TypeConfig> for Machine {
             // would wait behind all watches here, and with them the watches of the followers.
             holdfast_runtime::yield_now().await;
         }
-        let mut batch = ApplyBatch::default();
-        while let Some(entry) = entries.next().await {
-            let entry = entry?;
-            if codec::has_split(&entry.0) {
-                // Boxed, or the future of every apply would grow by its size.
-                Box::pin(self.apply_split(&mut batch, entry)).await?;
-                continue;
+        let applying = pin!(async {
+            let mut batch = ApplyBatch::default();
+            while let Some(entry) = entries.next().await {
+                let entry = entry?;
+                if codec::has_split(&entry.0) {
+                    // Boxed, or the future of every apply would grow by its size.
+                    Box::pin(self.apply_split(&mut batch, entry)).await?;
+                    continue;
+                }
+                batch.push(entry);
+                if batch.is_full() || self.progress.captures.end_batch(batch.last_index()) {
+                    self.apply_batch(&mut batch).await?;
+                    // A long catch-up shares the reactor with heartbeats.
+                    holdfast_runtime::yield_now().await;
+                }
             }
-            batch.push(entry);
-            if batch.is_full() || self.progress.captures.end_batch(batch.last_index()) {
-                self.apply_batch(&mut batch).await?;
-                // A long catch-up shares the reactor with heartbeats.
-                holdfast_runtime::yield_now().await;
-            }
-        }
-        self.apply_batch(&mut batch).await
+            self.apply_batch(&mut batch).await
+        });
+        // Unlike the other work of openraft's tasks, apply waits for the share of its keyspace.
+        super::runtime::account().schedule(TaskClass::Replica, applying).await
     }
 
     /// Without `force`, the snapshot is the state that is durable now. With it, the engine is

@@ -19,6 +19,7 @@ use futures_util::future::Either;
 use holdfast_env::real::{RealClock, RealEntropy};
 use holdfast_env::{Clock, Entropy};
 use holdfast_runtime::BoxFuture;
+use holdfast_runtime::account::{SharedAccount, TaskClass};
 use openraft::AsyncRuntime;
 use openraft_rt_tokio::{TokioMutex, TokioOneshot, TokioRuntime};
 
@@ -29,11 +30,12 @@ use crate::raft::values::WatchChannels;
 /// the log, and tokio would round that up to a millisecond of commit latency.
 const SKIPPED_SLEEP_MAX: Duration = Duration::from_micros(5);
 
-/// The clock and the randomness of the node that a task belongs to.
+/// The clock and the randomness of the node that a task belongs to, and the account of its replica.
 #[derive(Debug)]
 pub(crate) struct Context {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
+    pub(crate) account: SharedAccount,
 }
 
 tokio::task_local! {
@@ -47,6 +49,11 @@ pub(crate) fn scope<F: Future>(
     future: F,
 ) -> impl Future<Output = F::Output> {
     CONTEXT.scope(context, future)
+}
+
+/// Returns the account of the replica that the calling task belongs to.
+pub(crate) fn account() -> SharedAccount {
+    CONTEXT.try_with(|context| context.account.clone()).unwrap_or_default()
 }
 
 /// A moment of the node's monotonic clock, in nanoseconds.
@@ -174,7 +181,7 @@ impl AsyncRuntime for Runtime {
             Ok(context) => Box::pin(CONTEXT.scope(context, future)),
             Err(_) => Box::pin(future),
         };
-        tokio::spawn(future)
+        tokio::spawn(account().schedule(TaskClass::Consensus, future))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
@@ -249,7 +256,7 @@ mod tests {
         let clock = Arc::new(holdfast_env::sim::SimClock::new(time));
         clock.advance(Duration::from_secs(1234));
         let entropy = Arc::new(holdfast_env::sim::SimEntropy::new(7));
-        let context = Arc::new(Context { clock: clock.clone(), entropy });
+        let context = Arc::new(Context { clock: clock.clone(), entropy, account: account() });
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let (now, random) = runtime.block_on(scope(context, async {
             Runtime::spawn(async {

@@ -19,6 +19,7 @@ use holdfast_journal::{GroupId, Journal};
 use holdfast_kv::{Command, Reader};
 use holdfast_lsm::Engine;
 use holdfast_model::{NodeId, ReplicaId};
+use holdfast_runtime::account::{SharedAccount, TaskClass};
 use holdfast_runtime::{BoxFuture, Deadline, Handle, Pool, Stop, Tasks, timeout};
 use holdfast_watch::{LockWaiter, WatchError, WatchFilter, WatchStream};
 use openraft::async_runtime::WatchReceiver;
@@ -364,13 +365,24 @@ impl Replica {
     pub fn unpark(&self) {
         self.inner.sleep.unpark();
     }
+
+    /// The account to which the replica's tasks are charged. It has none until the node sets it.
+    pub fn account(&self) -> &SharedAccount {
+        &self.inner.context.account
+    }
 }
 
 impl ReplicaState {
-    /// Runs `future` on the replica's reactor, with its clock, until the replica stops.
+    /// Runs `future` on the replica's reactor, with its clock, until the replica stops. It never
+    /// waits for the share of its keyspace, so its work must be short.
     pub(crate) fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
-        let future = runtime::scope(self.context.clone(), future);
-        self.tasks.spawn_until_stop_on(&self.reactor, future);
+        self.spawn_as(TaskClass::Consensus, future);
+    }
+
+    /// Like [`Self::spawn`], for a task of any class.
+    fn spawn_as(&self, class: TaskClass, future: impl Future<Output = ()> + Send + 'static) {
+        let future: BoxFuture<'static, ()> = Box::pin(runtime::scope(self.context.clone(), future));
+        self.tasks.spawn_until_stop_on(&self.reactor, self.context.account.schedule(class, future));
     }
 
     /// Returns the signal for work that runs in tasks of others, and must end with the replica.

@@ -19,6 +19,7 @@ use holdfast_env::lock::Mutex;
 use holdfast_journal::{GroupId, Journal, LogPosition};
 use holdfast_kv::{Reader, StateMachine};
 use holdfast_model::RangeId;
+use holdfast_runtime::account::{SharedAccount, TaskClass};
 use holdfast_runtime::{BoxFuture, Tasks, out_of_line, spawn_on};
 use holdfast_watch::{Hub, ReplicaHistory, WatchHistory, WatchLimits};
 use tokio::sync::{mpsc, watch};
@@ -125,7 +126,7 @@ impl Replica {
             let reactor = deps.reactor.clone();
             let clock = deps.clock.clone();
             let entropy = deps.entropy.clone();
-            let context = Arc::new(Context { clock, entropy });
+            let context = Arc::new(Context { clock, entropy, account: SharedAccount::default() });
             let within = context.clone();
             let opening = async move {
                 let state = recover(&options, &deps, force).await?;
@@ -477,13 +478,13 @@ impl ReplicaState {
         let sleep = self.sleep.clone();
         let packer =
             Packer::new(queues.proposals, raft, &self.proposer, lease, clock, journal, sleep);
-        self.spawn(packer.run());
+        self.spawn_as(TaskClass::Replica, packer.run());
         let lease = Confirmation::Lease(self.options.timings.lease_ack_age_max());
         self.spawn_rounds(queues.reads, Confirmation::Quorum);
         self.spawn_rounds(queues.lease_reads, lease);
         self.spawn(renewals::collect(self.clone(), queues.renewal_requests));
-        self.spawn(background::expire(self.clone()));
-        self.spawn(background::compact(self.clone()));
+        self.spawn_as(TaskClass::Replica, background::expire(self.clone()));
+        self.spawn_as(TaskClass::Replica, background::compact(self.clone()));
         self.spawn(background::purge(self.clone()));
         self.spawn(probes::probe(self.clone()));
     }

@@ -33,6 +33,7 @@ use futures_util::stream::{self, BoxStream, SelectAll};
 use holdfast_gateway::api::{ApiError, Operation, WatchItem};
 use holdfast_grpc::{LongMessages, Splice};
 use holdfast_model::KeyspaceId;
+use holdfast_runtime::account::checkpoint;
 use holdfast_runtime::{Interval, ReadyQueue, interval};
 use holdfast_wire::etcd::etcdserverpb::watch_request::RequestUnion;
 use holdfast_wire::etcd::etcdserverpb::{
@@ -151,6 +152,7 @@ impl Multiplexer {
             if self.requests.is_none() && self.opening.is_none() && self.watches.is_empty() {
                 return self.final_status.take().map(Err);
             }
+            checkpoint().await;
             match self.step().await {
                 Ok(responses) => self.outgoing.extend(responses.into_iter().map(Ok)),
                 Err(status) => {

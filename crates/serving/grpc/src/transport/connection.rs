@@ -59,7 +59,10 @@ pub(super) async fn serve(
     ends: ConnectionInfo,
     closing: impl Future,
 ) {
-    let account = SharedAccount::new(port.accounts().unassigned().clone());
+    let account = SharedAccount::new(match ends.tenancy.as_deref() {
+        Some(tenancy) if tenancy.is_certified => port.accounts().of(&tenancy.name),
+        _ => port.accounts().unassigned().clone(),
+    });
     let serving = pin!(serve_in(account.clone(), port, stream, ends, closing));
     account.schedule(TaskClass::Client, serving).await;
 }

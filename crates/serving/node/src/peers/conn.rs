@@ -24,14 +24,17 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::credits::{Credits, SESSION_CREDITS};
 use super::outbox::{
-    Envelope, HeartbeatBatch, OUTBOX_ITEMS_MAX, Outbox, OutboxItem, OutboxOptions, SessionSender,
-    message_bytes,
+    Envelope, ForwardQueue, HeartbeatBatch, OUTBOX_ITEMS_MAX, Outbox, OutboxItem, OutboxOptions,
+    SessionSender, message_bytes,
 };
 use super::pieces::Reassembler;
 use super::window::CongestionWindow;
 
-/// Limit on the bytes of forwarded operations in a stream's queue. More would only add latency.
+/// Limit on the bytes of one keyspace's forwarded operations in a stream's queue. More would only
+/// add latency.
 const FORWARD_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Bytes that a queued operation counts at least, which limits their number.
+const FORWARD_BYTES_MIN: usize = FORWARD_BYTES_MAX / OUTBOX_ITEMS_MAX;
 
 type Reply = Result<Body, PeerError>;
 /// The range (shard) of a session, its sending replica and its receiving replica.
@@ -55,8 +58,7 @@ pub(super) struct PeerStream {
     items: mpsc::Sender<OutboxItem>,
     heartbeats: HeartbeatBatch,
     next_id: AtomicU64,
-    /// Bytes of forwarded operations that wait to be sent.
-    forward_bytes: AtomicUsize,
+    forwards: ForwardQueue,
     /// Bytes of unacknowledged requests, summed over all sessions.
     session_bytes: Arc<AtomicUsize>,
     /// The congestion window, which limits the bytes in flight.
@@ -153,7 +155,7 @@ impl PeerStream {
             items,
             heartbeats,
             next_id: AtomicU64::new(1),
-            forward_bytes: AtomicUsize::new(0),
+            forwards: outbox.forwards(),
             session_bytes: Arc::default(),
             window,
             pieces: Mutex::default(),
@@ -228,12 +230,18 @@ impl PeerStream {
         let body = Some(Body::Forward(Box::new(request)));
         let message = Message { range_id, id, body, ..Message::default() };
         let pending = self.register(id)?;
-        let queued = QueuedForward::new(self, message, limit);
-        let waiting_bytes = self.forward_bytes.load(Ordering::Relaxed);
-        if waiting_bytes > FORWARD_BYTES_MAX
-            || self.items.try_send(OutboxItem::Forward(queued)).is_err()
-        {
+        let bytes = message_bytes(&message).max(FORWARD_BYTES_MIN);
+        let deadline = Deadline::after(limit);
+        let queued = QueuedForward { conn: Arc::downgrade(self), message, limit, deadline };
+        let mut forwards = self.forwards.lock();
+        let was_empty = forwards.is_empty();
+        if self.items.is_closed() || forwards.push(queued, bytes, FORWARD_BYTES_MAX).is_err() {
             return Err(PeerError::Unreachable("the stream is overloaded".into()));
+        }
+        drop(forwards);
+        if was_empty {
+            // If the channel is full, the outbox is about to be polled already.
+            let _ = self.items.try_send(OutboxItem::Forwards);
         }
         Ok(pending)
     }
@@ -373,19 +381,11 @@ impl PeerStream {
 pub(super) struct QueuedForward {
     conn: Weak<PeerStream>,
     message: Message,
-    bytes: usize,
     limit: Duration,
     deadline: Deadline,
 }
 
 impl QueuedForward {
-    fn new(conn: &Arc<PeerStream>, message: Message, limit: Duration) -> Self {
-        let bytes = message_bytes(&message);
-        conn.forward_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let deadline = Deadline::after(limit);
-        Self { conn: Arc::downgrade(conn), message, bytes, limit, deadline }
-    }
-
     /// Returns the message to send, with its deadline updated; `None` if its caller has gone.
     ///
     /// An operation that has spent half of its time in the queue is rejected. Behind so long a
@@ -407,15 +407,7 @@ impl QueuedForward {
         if let Some(Body::Forward(request)) = &mut self.message.body {
             request.deadline_ms = millis(left);
         }
-        Some(std::mem::take(&mut self.message))
-    }
-}
-
-impl Drop for QueuedForward {
-    fn drop(&mut self) {
-        if let Some(conn) = self.conn.upgrade() {
-            conn.forward_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
-        }
+        Some(self.message)
     }
 }
 

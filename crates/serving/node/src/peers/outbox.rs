@@ -20,6 +20,7 @@ use bytes::Bytes;
 use futures_util::Stream;
 use holdfast_env::lock::Mutex;
 use holdfast_runtime::FairStreams;
+use holdfast_runtime::account::FairQueue;
 use holdfast_wire::peer::v1::forward_request::Work;
 use holdfast_wire::peer::v1::message::Body;
 use holdfast_wire::peer::v1::{
@@ -56,13 +57,16 @@ fn timer(wait: Duration) -> Timer {
 pub(super) enum OutboxItem {
     /// Goes out at once.
     Message(Message),
-    /// A client's operation that is forwarded. Goes out at once, unless its caller has gone.
-    Forward(QueuedForward),
+    /// Wakes the outbox: the first operation waits in the [`ForwardQueue`].
+    Forwards,
     /// Starts the timer: the first heartbeat waits in [`HeartbeatBatch`].
     HeartbeatBatch,
     /// A replication session begins.
     Session(SessionSender),
 }
+
+/// Forwarded operations that wait to be sent. Those of different keyspaces alternate.
+pub(super) type ForwardQueue = Arc<Mutex<FairQueue<QueuedForward>>>;
 
 /// Heartbeats that wait to share a frame.
 pub(super) type HeartbeatBatch = Arc<Mutex<Vec<Message>>>;
@@ -181,6 +185,7 @@ pub(super) struct OutboxOptions {
 pub(super) struct Outbox {
     items: mpsc::Receiver<OutboxItem>,
     heartbeats: HeartbeatBatch,
+    forwards: ForwardQueue,
     sessions: FairStreams<SessionSender>,
     /// Messages that did not fit into the last frame.
     ready: VecDeque<Message>,
@@ -203,6 +208,7 @@ impl Outbox {
         Self {
             items,
             heartbeats,
+            forwards: ForwardQueue::default(),
             sessions: FairStreams::default(),
             ready: VecDeque::new(),
             hello: Some(hello),
@@ -212,6 +218,24 @@ impl Outbox {
             has_sent_since_ping: false,
             options,
         }
+    }
+
+    pub(super) fn forwards(&self) -> ForwardQueue {
+        self.forwards.clone()
+    }
+
+    /// Adds the forwarded operations whose callers still wait.
+    fn poll_forwards(&mut self, context: &Context<'_>, frame: &mut FrameBuilder) {
+        for _ in 0..EAGER_ITEMS_MAX {
+            if frame.is_full() {
+                return;
+            }
+            let Some(forward) = self.forwards.lock().pop() else { return };
+            if let Some(message) = forward.dequeue() {
+                self.put(frame, message);
+            }
+        }
+        context.waker().wake_by_ref();
     }
 
     fn poll_items(&mut self, context: &mut Context<'_>, frame: &mut FrameBuilder) -> Poll<()> {
@@ -225,11 +249,7 @@ impl Outbox {
             });
             match item {
                 Some(OutboxItem::Message(message)) => self.put(frame, message),
-                Some(OutboxItem::Forward(forward)) => {
-                    if let Some(message) = forward.dequeue() {
-                        self.put(frame, message);
-                    }
-                }
+                Some(OutboxItem::Forwards) => {}
                 Some(OutboxItem::HeartbeatBatch) => {
                     if self.heartbeat_timer.is_none() {
                         self.heartbeat_timer = Some(timer(self.options.heartbeat_batch));
@@ -300,6 +320,7 @@ impl Stream for Outbox {
             }
         }
         let is_closed = this.poll_items(context, &mut frame).is_ready();
+        this.poll_forwards(context, &mut frame);
         this.poll_sessions(context, &mut frame);
         this.poll_timers(context, &mut frame);
         let bytes = frame.bytes;

@@ -10,7 +10,7 @@
 //! A large message travels in *pieces*. The *primary stream* is the one stream that a peer always
 //! keeps open, and whose pings show that this node is reachable.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -43,6 +43,8 @@ use super::ticker::AlignedTicker;
 
 /// Requests of one stream that may be in progress at once.
 const REQUESTS_MAX: usize = 8_192;
+/// Requests that each range may have beyond that, so that a busy range cannot keep others out.
+const EXTRA_REQUESTS_MAX: usize = 32;
 /// Size limit of the response to a forwarded operation. The margin is for the fields of its frame.
 const RESPONSE_BYTES_MAX: usize = PEER_MESSAGE_BYTES_MAX - 4096;
 /// Frames that are read in one poll, before responses are sent.
@@ -113,6 +115,8 @@ pub(super) struct StreamServer<S> {
     sessions: BTreeMap<u64, SessionRequests>,
     session_responses: FairStreams<SessionResponses>,
     requests: FuturesUnordered<BoxFuture<'static, Message>>,
+    /// The range and ID of the requests that were admitted beyond [`REQUESTS_MAX`].
+    extra_requests: BTreeSet<(u64, u64)>,
     /// Responses that wait for the next frame.
     ready: VecDeque<Message>,
     /// Whether the stream carries reads, whose large responses are sent in pieces.
@@ -157,6 +161,7 @@ where
             sessions: BTreeMap::new(),
             session_responses: FairStreams::default(),
             requests: FuturesUnordered::new(),
+            extra_requests: BTreeSet::new(),
             ready: VecDeque::new(),
             is_for_reads: hello.class() == Class::Read,
             reads: BTreeMap::new(),
@@ -274,7 +279,7 @@ where
         envelope: Message,
         serve: impl FnOnce(&Self) -> BoxFuture<'static, Body>,
     ) {
-        if self.requests.len() >= REQUESTS_MAX {
+        if self.requests.len() >= REQUESTS_MAX && !self.admit_extra(&envelope) {
             let body = Some(Body::Refusal(busy_refusal("too many requests are in flight")));
             self.ready.push_back(Message { body, ..envelope });
             return;
@@ -290,6 +295,12 @@ where
             .push(Box::pin(async move { Message { body: Some(response.await), ..envelope } }));
     }
 
+    fn admit_extra(&mut self, request: &Message) -> bool {
+        let range = request.range_id;
+        self.extra_requests.range((range, 0)..=(range, u64::MAX)).count() < EXTRA_REQUESTS_MAX
+            && self.extra_requests.insert((range, request.id))
+    }
+
     fn fill(&mut self, context: &mut Context<'_>, frame: &mut FrameBuilder) {
         while let Some(message) = self.ready.pop_front() {
             if let Some(message) = frame.put(message) {
@@ -299,6 +310,7 @@ where
         }
         while !frame.is_full() && !self.backlog.is_full() {
             let Poll::Ready(Some(message)) = self.requests.poll_next_unpin(context) else { break };
+            self.extra_requests.remove(&(message.range_id, message.id));
             match self.reads.remove(&message.id) {
                 Some(_) if message_bytes(&message) > PIECE_BYTES => self.backlog.push(&message),
                 _ => self.put(frame, message),

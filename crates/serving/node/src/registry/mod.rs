@@ -460,6 +460,7 @@ impl Registry {
                 if hosted.replica.is_quiescent() && number % IDLE_MAINTENANCE_TICKS != tick {
                     continue;
                 }
+                self.assign_account(hosted);
                 hosted.replica.periodic_check();
                 visit(&hosted.replica);
                 if let Some(reason) = self.inner.store.jobs.corrupt(hosted.group) {
@@ -472,6 +473,17 @@ impl Registry {
                     self.retire_failed(hosted, &failure);
                 }
             }
+        }
+    }
+
+    /// Charges a replica to the account of its keyspace, which may have been renamed. Range 0 has
+    /// no account, so that it never waits.
+    fn assign_account(&self, hosted: &HostedReplica) {
+        let RegistryDeps { map, accounts, .. } = &self.inner.deps;
+        if let Some(keyspace) = map.peek().keyspace_with_id(hosted.range.keyspace)
+            && keyspace.name != holdfast_model::SYSTEM_KEYSPACE
+        {
+            hosted.replica.account().set(Some(accounts.of(&keyspace.name)));
         }
     }
 

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use holdfast_gateway::api::{ApiError, Header, Observer, Operation, WatchItem};
 use holdfast_kv::RevisionEvents;
+use holdfast_runtime::account::checkpoint;
 use holdfast_runtime::request::{Panicked, contain};
 use holdfast_runtime::{interval, spawn};
 use serde::Serialize;
@@ -144,6 +145,7 @@ impl EventStream {
         }
         let mut heartbeat = interval(IDLE_MAX);
         loop {
+            checkpoint().await;
             let item = tokio::select! {
                 item = self.source.next() => item,
                 () = self.chunks.closed() => return,

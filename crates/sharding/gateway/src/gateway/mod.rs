@@ -23,10 +23,10 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt};
 use holdfast_env::Entropy;
-use holdfast_model::{ClusterMap, KeyspaceKind, NodeDescriptor, NodeId};
+use holdfast_model::{ClusterMap, KeyspaceKind, NodeDescriptor, NodeId, RangeId};
 use holdfast_replica::Replica;
 use holdfast_runtime::Deadline;
-use holdfast_runtime::account::Accounts;
+use holdfast_runtime::account::{Accounts, SharedAccount, TaskClass};
 use holdfast_runtime::net::ConnectionInfo;
 use holdfast_runtime::request::{Panicked, contain};
 use holdfast_wire::peer::v1::forward_request::Work;
@@ -396,6 +396,7 @@ impl ForwardHandler for Gateway {
             Some(Work::Read(_)) => "forwarded read",
             _ => "forwarded write",
         });
+        let account = self.account_of(RangeId(request.range_id));
         let arrived = self.shared.timer.arrival(name, forwarded_trace_id(&request));
         let serving = contain(if request.coordinate {
             self.services.kv.transactions.clone().serve_forwarded(request).boxed()
@@ -405,7 +406,7 @@ impl ForwardHandler for Gateway {
         });
         let defect = |Panicked(id)| Err(ApiError::Defect(id));
         let serving = serving.map(move |served| served.unwrap_or_else(defect));
-        let mut serving = arrived.serve(serving, Outcome::of);
+        let mut serving = arrived.serve(account.schedule(TaskClass::Client, serving), Outcome::of);
         async move {
             let response = (&mut serving).await.unwrap_or_else(|error| ForwardResponse {
                 error: Some(error.info()),
@@ -417,13 +418,22 @@ impl ForwardHandler for Gateway {
     }
 
     fn watch(&self, request: ForwardWatchRequest) -> BoxStream<'static, ForwardWatchResponse> {
+        let account = self.account_of(RangeId(request.range_id));
         let responses = serve_forwarded(&self.services.watches, request).boxed();
         // The origin opens another watch when this one has ended.
-        stream::unfold(responses, |mut responses| async move {
-            let response = contain(responses.next()).await.ok()??;
-            Some((response, responses))
+        stream::unfold((responses, account), |(mut responses, account)| async move {
+            let response = account.schedule(TaskClass::Client, contain(responses.next())).await;
+            Some((response.ok()??, (responses, account)))
         })
         .boxed()
+    }
+}
+
+impl Gateway {
+    /// Returns the account for forwarded work on `range`, which is that of the local replica.
+    fn account_of(&self, range: RangeId) -> SharedAccount {
+        let replica = self.shared.parts.local.replica(range);
+        replica.map(|replica| replica.account().clone()).unwrap_or_default()
     }
 }
 

@@ -138,11 +138,6 @@ impl Executor {
             return self.serve_after_claims(replica, spec, query, deadline).await;
         }
         let (range, reader) = (replica.options().range, replica.reader());
-        let is_scan = query.read_kind() == ReadKind::Scan;
-        let _permit = match is_scan.then(|| self.authorizer.tenant_of(range, who)).flatten() {
-            Some(tenant) => Box::pin(self.disk.scan_permit(tenant, deadline)).await?,
-            None => None,
-        };
         for _ in 0..AUTHORIZATIONS_MAX {
             let auth = reader.auth().map_err(engine_error)?;
             self.authorizer.allow_query(range, reader, &auth, who, query, deadline).await?;

@@ -24,6 +24,7 @@ use holdfast_kv as kv;
 use holdfast_kv::command::{Attempt, TRANSACTIONS_APPLY_VERSION, Txn};
 use holdfast_model::{KeyspaceId, millis};
 use holdfast_replica::Replica;
+use holdfast_runtime::account::Scheduled;
 use holdfast_runtime::stages::{self, Stage, during};
 use holdfast_runtime::{Backoff, Deadline, sleep};
 use tokio::sync::oneshot;
@@ -251,7 +252,7 @@ impl TxnService {
         let running =
             self.clone().run_attempt(request.clone(), Arc::new(plan), registration, report);
         let (_delegation, running) = stages::delegate(Stage::Forwarding, Box::pin(running));
-        let task = self.tasks.spawn_until_stop(running);
+        let task = self.tasks.spawn_until_stop(Scheduled::inherit(running));
         let Ok(Ok(result)) = due.limit(reported).await else {
             let reason = "not all ranges of the transaction have confirmed it".into();
             return Err(ApiError::OutcomeUnknown {

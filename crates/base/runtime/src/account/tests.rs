@@ -1,0 +1,134 @@
+//! Tests of the scheduler and the queues, with real threads.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::task::Waker;
+
+use super::queues::RunQueues;
+use super::*;
+use crate::{Pool, PoolError, Reactors, spawn, spawn_on, yield_now};
+
+/// Uses CPU time on the calling thread.
+fn burn(micros: u64) {
+    let until = reactor::thread_cpu_time() + Duration::from_micros(micros);
+    while reactor::thread_cpu_time() < until {}
+}
+
+/// Runs `work` for `account` on a thread that is not a reactor.
+async fn on_behalf_of<T>(account: &Account, work: impl FnOnce() -> T) -> T {
+    account.clone().schedule(Box::pin(async { work() })).await
+}
+
+/// Starts `tasks` tasks of `account` that are always runnable, and counts their steps.
+fn keep_busy(reactors: &Reactors, account: &Account, tasks: usize) -> Arc<AtomicUsize> {
+    let steps = Arc::new(AtomicUsize::new(0));
+    for steps in std::iter::repeat_n(steps.clone(), tasks) {
+        let busy = async move {
+            loop {
+                burn(50);
+                steps.fetch_add(1, Ordering::Relaxed);
+                checkpoint().await;
+            }
+        };
+        spawn_on(reactors.handle(0), account.clone().schedule(Box::pin(busy)));
+    }
+    steps
+}
+
+#[tokio::test]
+async fn accounts_get_equal_shares_however_many_tasks_they_have() {
+    let (reactors, accounts) = (Reactors::start("test", 1).unwrap(), Accounts::default());
+    let many = keep_busy(&reactors, &accounts.of("many"), 500);
+    let few = accounts.of("few").schedule(Box::pin(async move {
+        let before = many.load(Ordering::Relaxed);
+        for _ in 0..2_000 {
+            burn(50);
+            checkpoint().await;
+        }
+        many.load(Ordering::Relaxed) - before
+    }));
+    let steps = spawn_on(reactors.handle(0), few).await.unwrap();
+    assert!((1_000..4_000).contains(&steps), "{steps} steps of 500 tasks beside 2,000 of one");
+    let usage = accounts.of("few").usage();
+    assert!(usage.cpu >= Duration::from_millis(90) && !usage.cpu_wait.is_zero(), "{usage:?}");
+    reactors.stop(Duration::from_secs(60)).await.unwrap();
+}
+
+#[tokio::test]
+async fn consensus_waits_for_one_quantum_beside_many_tasks_of_its_own_account() {
+    let (reactors, accounts) = (Reactors::start("test", 1).unwrap(), Accounts::default());
+    let steps = keep_busy(&reactors, &accounts.of("a"), 2_000);
+    let consensus = Box::pin(async move {
+        let before = steps.load(Ordering::Relaxed);
+        for _ in 0..10 {
+            yield_now().await;
+        }
+        steps.load(Ordering::Relaxed) - before
+    });
+    let consensus = SharedAccount::new(accounts.of("a")).schedule(TaskClass::Consensus, consensus);
+    let steps = spawn_on(reactors.handle(0), consensus).await.unwrap();
+    assert!(steps < 2_000, "{steps} steps ran during 10 yields");
+    reactors.stop(Duration::from_secs(60)).await.unwrap();
+}
+
+#[test]
+fn replica_tasks_precede_clients_which_keep_their_order() {
+    struct Flag(AtomicBool);
+    impl std::task::Wake for Flag {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+    let (mut queues, account) = (RunQueues::default(), Accounts::default().of("a"));
+    queues.charge(&account, TaskClass::Client, Duration::from_secs(1));
+    let classes = [TaskClass::Client, TaskClass::Client, TaskClass::Replica];
+    let mut tasks = classes.map(|class| (class, None, Arc::new(Flag(AtomicBool::new(false)))));
+    // The first task is polled again while it waits.
+    for index in [0, 1, 2, 0] {
+        let (class, ticket, flag) = &mut tasks[index];
+        assert!(!queues.admit(&account, *class, ticket, &Waker::from(flag.clone())));
+    }
+    let order = queues.next_tasks().into_iter().map(|waker| {
+        waker.wake();
+        tasks.iter().position(|(_, _, flag)| flag.0.swap(false, Ordering::Relaxed)).unwrap()
+    });
+    assert_eq!(order.collect::<Vec<_>>(), [2, 0, 1]);
+    queues.charge(&account, TaskClass::Consensus, Duration::from_secs(1));
+    assert!(queues.admit(&account, TaskClass::Client, &mut None, Waker::noop()), "no debt");
+}
+
+#[tokio::test]
+async fn connection_follows_its_request_and_tasks_inherit_the_account() {
+    let accounts = Accounts::default();
+    let connection = SharedAccount::new(accounts.unassigned().clone());
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    let all = accounts.clone();
+    connection.spawn_request(async move {
+        all.enter("a");
+        yield_now().await;
+        sender.send(spawn(async { Account::current() }).await.unwrap()).unwrap();
+    });
+    assert_eq!(receiver.await.unwrap(), Some(accounts.of("a")));
+    assert_eq!(connection.get(), Some(accounts.of("a")));
+    accounts.enter("b");
+    assert_eq!(Account::current(), None, "a task without an account gets none");
+}
+
+#[tokio::test]
+async fn jobs_of_accounts_alternate_and_a_full_queue_refuses_only_its_own() {
+    let (pool, accounts) = (Pool::start("test", 1, 3).unwrap(), Accounts::default());
+    let (release, released) = std::sync::mpsc::sync_channel::<()>(1);
+    let (began, has_begun) = tokio::sync::oneshot::channel();
+    pool.execute(move || _ = (began.send(()), released.recv())).unwrap();
+    has_begun.await.unwrap();
+    let order = Arc::new(Mutex::new(String::new()));
+    let mut results = Vec::new();
+    for name in ["a", "a", "a", "a", "b", "b"] {
+        let order = order.clone();
+        let job = move || order.lock().push_str(name);
+        results.push(on_behalf_of(&accounts.of(name), || pool.execute(job)).await);
+    }
+    assert_eq!(results, [Ok(()), Ok(()), Ok(()), Err(PoolError::Full), Ok(()), Ok(())]);
+    drop(release);
+    pool.stop();
+    assert_eq!(*order.lock(), "ababa");
+}
