@@ -1,40 +1,62 @@
-//! Moves a connection to the *reactor* (a thread with a single-threaded runtime) that serves its
-//! requests, once the first request shows which one that is. Later requests then cross no threads.
+//! Moves a connection, with its tasks and its socket, to another *reactor* (a thread with a
+//! single-threaded runtime).
 
 use std::future::poll_fn;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
 
-use crate::{BoxFuture, Handle, spawn, yield_now};
+use holdfast_env::lock::Mutex;
 
-/// The reactor of a connection's tasks and [socket](crate::net::Stream::following).
+use crate::{BoxFuture, Handle, spawn};
+
+/// The reactor of a connection's tasks and [socket](crate::net::Stream::following). Clones share
+/// it, and each notices a move once.
 #[derive(Clone, Debug, Default)]
-pub struct Affinity(Arc<OnceLock<Handle>>);
+pub struct Affinity {
+    target: Arc<Target>,
+    seen_moves: usize,
+}
+
+#[derive(Debug, Default)]
+struct Target {
+    /// Counts the changes of `reactor`, so that a poll needs no lock.
+    moves: AtomicUsize,
+    reactor: Mutex<Option<Handle>>,
+}
 
 impl Affinity {
     /// Runs `task` on the current runtime until a reactor is chosen, and then on that reactor.
-    pub fn spawn(&self, mut task: BoxFuture<'static, ()>) {
-        let affinity = self.clone();
-        spawn(async move {
-            let chosen = poll_fn(|context| match affinity.reactor() {
+    pub fn spawn(&self, task: BoxFuture<'static, ()>) {
+        spawn(self.clone().run(task));
+    }
+
+    /// Chooses the reactor. Each task continues there when it is next woken, and so does the caller
+    /// after [`yield_now`](crate::yield_now).
+    pub fn move_to(&self, reactor: &Handle) {
+        *self.target.reactor.lock() = Some(reactor.clone());
+        self.target.moves.fetch_add(1, Ordering::Release);
+    }
+
+    /// Returns the reactor if it has changed since the last call.
+    pub(crate) fn take_move(&mut self) -> Option<Handle> {
+        let moves = self.target.moves.load(Ordering::Acquire);
+        if std::mem::replace(&mut self.seen_moves, moves) == moves {
+            return None;
+        }
+        self.target.reactor.lock().clone()
+    }
+
+    fn run(mut self, mut task: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let moved = poll_fn(|context| match self.take_move() {
                 None => task.as_mut().poll(context).map(|()| None),
-                chosen => Poll::Ready(chosen),
+                moved => Poll::Ready(moved),
             });
-            if let Some(reactor) = chosen.await {
-                reactor.spawn(task);
+            if let Some(reactor) = moved.await {
+                reactor.spawn(self.run(task));
             }
-        });
-    }
-
-    /// Chooses the reactor, unless one is chosen already. The calling task continues there, and the
-    /// others follow when they are next woken.
-    pub async fn move_to(&self, reactor: &Handle) {
-        self.0.get_or_init(|| reactor.clone());
-        yield_now().await;
-    }
-
-    pub(crate) fn reactor(&self) -> Option<&Handle> {
-        self.0.get()
+        })
     }
 }
 
@@ -46,7 +68,7 @@ mod tests {
 
     use super::*;
     use crate::net::{Net, RealNet};
-    use crate::{Reactors, spawn_on};
+    use crate::{Reactors, spawn_on, yield_now};
 
     #[tokio::test]
     async fn a_moved_connection_outlives_the_reactor_that_accepted_it() {
@@ -57,7 +79,8 @@ mod tests {
             let affinity = Affinity::default();
             let mut stream = listener.accept().await.unwrap().following(affinity.clone());
             affinity.clone().spawn(Box::pin(async move {
-                affinity.move_to(&second).await;
+                affinity.move_to(&second);
+                yield_now().await;
                 while let Ok(byte) = stream.read_u8().await {
                     stream.write_u8(byte).await.unwrap();
                     stream.flush().await.unwrap();
@@ -69,6 +92,29 @@ mod tests {
             client.flush().await.unwrap();
             assert_eq!(client.read_u8().await.unwrap(), byte);
             first.stop(Duration::from_secs(30)).await.unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn connection_follows_every_move() {
+        let listener = RealNet.bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
+        let mut client = RealNet.connect(&listener.local_address().to_string()).await.unwrap();
+        let (reactors, affinity) = (Reactors::start("test", 2).unwrap(), Affinity::default());
+        let mut stream = listener.accept().await.unwrap().following(affinity.clone());
+        affinity.spawn(Box::pin(async move {
+            while stream.read_u8().await.is_ok() {
+                let thread = std::thread::current();
+                stream.write_all(thread.name().unwrap().as_bytes()).await.unwrap();
+                stream.flush().await.unwrap();
+            }
+        }));
+        for reactor in [1, 0, 1] {
+            affinity.move_to(reactors.handle(reactor));
+            client.write_u8(0).await.unwrap();
+            client.flush().await.unwrap();
+            let mut thread = [0; 6];
+            client.read_exact(&mut thread).await.unwrap();
+            assert_eq!(thread, format!("test-{reactor}").as_bytes());
         }
     }
 }

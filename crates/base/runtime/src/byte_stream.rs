@@ -37,7 +37,8 @@ impl ByteStream {
                 Ok(())
             }
             Self::Tls(stream) => stream.byte_stream().register(),
-            Self::BeforeHandshake(..) | Self::Other(_) => Ok(()),
+            Self::BeforeHandshake(stream, _) => stream.register(),
+            Self::Other(_) => Ok(()),
         }
     }
 }

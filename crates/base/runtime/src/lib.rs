@@ -18,6 +18,7 @@ pub mod account;
 mod address;
 mod affinity;
 mod backoff;
+mod balance;
 mod byte_stream;
 mod fair_streams;
 mod few;
@@ -39,6 +40,7 @@ mod write_buffer;
 
 pub use affinity::Affinity;
 pub use backoff::{Backoff, jitter};
+pub use balance::Assignment;
 pub use fair_streams::FairStreams;
 pub use few::join_limited;
 pub use net::BoxFuture;

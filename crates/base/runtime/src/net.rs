@@ -28,7 +28,7 @@ use crate::byte_stream::ByteStream;
 use crate::names::DnsCache;
 use crate::tls::{self, Proven, ServerTls, Tenancy};
 use crate::write_buffer::WriteBuffer;
-use crate::{Affinity, Elapsed, sleep, spawn, timeout};
+use crate::{Affinity, Elapsed, Handle, sleep, spawn, timeout};
 
 pub use crate::address::check_reachable;
 pub use crate::byte_stream::Transport;
@@ -90,7 +90,7 @@ pub struct Stream {
     tenancy: Option<Arc<Tenancy>>,
     /// Set while the connection must still send the HTTP/2 preface in time.
     opening: Option<PendingPreface>,
-    /// Names the thread to which the socket should move; `None` once it has moved.
+    /// Names the thread to which the socket should move.
     affinity: Option<Affinity>,
 }
 
@@ -219,10 +219,17 @@ impl Stream {
         self
     }
 
-    /// Moves the socket to the reactor of `affinity`, at the first read after that is chosen.
+    /// Moves the socket to the reactor of `affinity`, at the first read after each change.
     #[must_use]
     pub fn following(self, affinity: Affinity) -> Self {
         Self { affinity: Some(affinity), ..self }
+    }
+
+    /// Makes `reactor` report the events of the socket. If that fails, for lack of file
+    /// descriptors, the previous reactor continues to do so.
+    pub fn move_to(&mut self, reactor: &Handle) {
+        let _entered = reactor.enter();
+        let _ = self.byte_stream.register();
     }
 
     /// Its two ends.
@@ -256,15 +263,13 @@ impl AsyncRead for Stream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Self { byte_stream, opening, ends, affinity, .. } = self.get_mut();
-        if let Some(reactor) = affinity.as_ref().and_then(Affinity::reactor).cloned() {
-            *affinity = None;
-            let _entered = reactor.enter();
-            // After a failure, the previous reactor continues to report the socket's events.
-            let _ = byte_stream.register();
+        let this = self.get_mut();
+        if let Some(reactor) = this.affinity.as_mut().and_then(Affinity::take_move) {
+            this.move_to(&reactor);
             // A pending write has to wait for the new registration.
             context.waker().wake_by_ref();
         }
+        let Self { byte_stream, opening, ends, .. } = this;
         let before = buffer.filled().len();
         let read = Pin::new(byte_stream).poll_read(context, buffer);
         let Some(waiting) = opening else { return read };
@@ -403,21 +408,20 @@ pub fn accepted(listener: Box<dyn Listener>) -> impl futures_util::Stream<Item =
 }
 
 /// Performs the TLS handshakes of accepted connections, each in a task of its own, so that none
-/// delays another; at most `handshakes_max` at once. A connection that fails is dropped, and so is
-/// the value that comes with it; one that needs no handshake passes at once.
-pub fn established<T: Send>(
-    accepted: impl futures_util::Stream<Item = (Stream, T)> + Send,
+/// delays another; at most `handshakes_max` at once. A connection that fails is dropped; one that
+/// needs no handshake passes at once.
+pub fn established(
+    accepted: impl futures_util::Stream<Item = Stream> + Send,
     handshakes_max: usize,
-) -> impl futures_util::Stream<Item = (Stream, T)> + Send {
-    let begun = accepted.map(|(stream, with)| async move {
-        let stream = match stream.byte_stream {
+) -> impl futures_util::Stream<Item = Stream> + Send {
+    let begun = accepted.map(|stream| async move {
+        match stream.byte_stream {
             ByteStream::BeforeHandshake(..) => {
                 // Ends with the port.
-                AbortOnDropHandle::new(spawn(stream.established())).await.ok()?.ok()?
+                AbortOnDropHandle::new(spawn(stream.established())).await.ok()?.ok()
             }
-            _ => stream,
-        };
-        Some((stream, with))
+            _ => Some(stream),
+        }
     });
     begun.buffer_unordered(handshakes_max).filter_map(std::future::ready)
 }
@@ -427,8 +431,8 @@ pub fn established<T: Send>(
 pub fn incoming(
     listener: Box<dyn Listener>,
 ) -> impl futures_util::Stream<Item = io::Result<Stream>> + Send {
-    let ready = established(accepted(listener).map(|stream| (stream, ())), HANDSHAKES_MAX);
-    ready.map(|(stream, ())| Ok(stream.opened_within(sleep(OPENING_MAX))))
+    let ready = established(accepted(listener), HANDSHAKES_MAX);
+    ready.map(|stream| Ok(stream.opened_within(sleep(OPENING_MAX))))
 }
 
 fn is_of_one_connection(error: &io::Error) -> bool {

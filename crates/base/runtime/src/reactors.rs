@@ -11,11 +11,15 @@ use std::time::Duration;
 use holdfast_env::lock::Mutex;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
+use crate::balance::{Assignment, Balance};
 use crate::{StillRunning, Thread, sleep, spawn_on, thread, timeout};
 
 /// Interval at which a stopping caller checks whether the threads have exited.
 const STOP_POLL: Duration = Duration::from_millis(2);
+/// Interval at which the loads of the reactors are compared.
+const LOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reactors of a process. Clones share the set; it stops on request, or when its last clone is
 /// dropped.
@@ -28,6 +32,7 @@ pub struct Reactors {
 struct Inner {
     handles: Vec<Handle>,
     next_index: AtomicUsize,
+    balance: Arc<Balance>,
     threads: Mutex<Vec<Thread<()>>>,
     stop: watch::Sender<bool>,
 }
@@ -75,7 +80,9 @@ impl Reactors {
 
     fn of(handles: Vec<Handle>, threads: Vec<Thread<()>>, stop: watch::Sender<bool>) -> Self {
         let threads = Mutex::new(threads);
-        Self { inner: Arc::new(Inner { handles, next_index: AtomicUsize::new(0), threads, stop }) }
+        let balance = Arc::new(Balance::new(handles.len()));
+        let next_index = AtomicUsize::new(0);
+        Self { inner: Arc::new(Inner { handles, next_index, balance, threads, stop }) }
     }
 
     /// Returns `count` handles of the current runtime, for simulation: there are no threads.
@@ -104,6 +111,38 @@ impl Reactors {
     /// Returns the handles in round-robin order.
     pub fn next_handle(&self) -> &Handle {
         self.handle(self.inner.next_index.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Chooses the reactor for a connection: of those that are not
+    /// [overloaded](Self::is_overloaded), the one that has the fewest.
+    pub fn assign(&self) -> Assignment {
+        self.inner.balance.assign()
+    }
+
+    /// Whether reactor `index`, modulo their number, is busy and much busier than the others. Work
+    /// that any reactor can do should then run elsewhere. Requires [`Self::monitor_load`].
+    pub fn is_overloaded(&self, index: usize) -> bool {
+        self.inner.balance.is_overloaded(index % self.len())
+    }
+
+    /// Finds the overloaded reactors, until it is dropped. A simulation must not call it, because
+    /// the result depends on real time.
+    pub async fn monitor_load(self) {
+        loop {
+            let (began, before) = (Instant::now(), self.busy_times());
+            sleep(LOAD_INTERVAL).await;
+            let percent = |(after, before): (Duration, Duration)| {
+                (100.0 * after.saturating_sub(before).div_duration_f32(began.elapsed())) as u32
+            };
+            let busy: Vec<u32> = self.busy_times().into_iter().zip(before).map(percent).collect();
+            self.inner.balance.update(&busy);
+        }
+    }
+
+    /// Returns the total time in which each reactor has not been waiting for events.
+    pub fn busy_times(&self) -> Vec<Duration> {
+        let busy = |handle: &Handle| handle.metrics().worker_total_busy_duration(0);
+        self.inner.handles.iter().map(busy).collect()
     }
 
     /// Runs a task on each reactor; it ends with the reactor at the latest.

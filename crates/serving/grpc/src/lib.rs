@@ -44,7 +44,8 @@ use tonic_health::ServingStatus;
 pub use batches::in_batches;
 pub use call::{identity, timeout};
 pub use transport::{
-    Direct, Guard, Guarded, LongMessages, PacedBody, Port, Reconnect, Splice, ToStatus,
+    Acceptor, ConnectionLimit, Direct, Guard, Guarded, LongMessages, PacedBody, Port, Reconnect,
+    Splice, ToStatus,
 };
 
 /// Adds an adapter's services to tonic's router.

@@ -79,9 +79,8 @@ impl NodeLoads {
         clock: Arc<dyn Clock>,
         stop: Stop,
     ) {
-        let busy = |index| reactors.handle(index).metrics().worker_total_busy_duration(0);
         while stop.or(holdfast_runtime::sleep(SAMPLE_INTERVAL)).await.is_some() {
-            let busy = (0..reactors.len()).map(busy).collect();
+            let busy = reactors.busy_times();
             let mut readings = self.readings.lock();
             if readings.len() == READINGS {
                 readings.pop_front();

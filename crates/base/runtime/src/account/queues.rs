@@ -13,6 +13,7 @@
 //! Source: Shreedhar and Varghese, "Efficient fair queuing using deficit round robin", 1995.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -30,6 +31,9 @@ const DEBT_NANOS_MAX: i64 = 50_000_000;
 const IDLE_ROUNDS_MAX: i64 = 256;
 /// Tasks of one account that are woken together. Those that find no credit left wait again.
 const WAKES_MAX: usize = 64;
+
+/// Shared by all reactors, because a waiting task may move to another one with its ticket.
+static NEXT_TICKET: AtomicU64 = AtomicU64::new(0);
 
 /// The kind of a task, which decides whether and where it waits in the queue of its account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,7 +53,6 @@ pub(super) type Ticket = (TaskClass, u64);
 #[derive(Default)]
 pub(super) struct RunQueues {
     queues: Vec<RunQueue>,
-    last_ticket: u64,
 }
 
 struct RunQueue {
@@ -81,8 +84,8 @@ impl RunQueues {
             }
             return true;
         }
-        self.last_ticket += 1;
-        queue.tasks.insert(*ticket.get_or_insert((class, self.last_ticket)), waker.clone());
+        let new_ticket = || (class, NEXT_TICKET.fetch_add(1, Ordering::Relaxed));
+        queue.tasks.insert(*ticket.get_or_insert_with(new_ticket), waker.clone());
         queue.waiting.get_or_insert_with(|| account.waiting_for(Resource::Cpu));
         false
     }

@@ -94,9 +94,9 @@ impl World {
 async fn serve(net: &dyn Net, port: u16) {
     let listener = net.bind(SocketAddr::from(([127, 0, 0, 1], port))).await.unwrap();
     spawn(async move {
-        let accepted = net::accepted(listener).map(|stream| (stream, ()));
+        let accepted = net::accepted(listener);
         let mut ready = pin!(net::established(accepted, HANDSHAKES_MAX));
-        while let Some((stream, ())) = ready.next().await {
+        while let Some(stream) = ready.next().await {
             spawn(answer(stream));
         }
     });

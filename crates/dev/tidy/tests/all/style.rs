@@ -219,7 +219,7 @@ fn a_panic_in_a_task_that_a_request_leaves_behind_does_not_end_the_node() {
             let task = [*line, lines.get(number + 1).copied().unwrap_or_default()].concat();
             let is_contained = task.contains("contain(") || task.contains("Err(Panicked(");
             // A connection belongs to no request; it contains each of its own.
-            if !is_contained && !task.contains("connection::serve(") {
+            if !is_contained && !task.contains("run_connection(") {
                 found.push(format!("{}:{}", file.path, number + 1));
             }
         }

@@ -1,7 +1,8 @@
 //! HTTP/2 and gRPC on a client port, from accepting a connection to the last frame of a response.
 //!
 //! A request passes these modules in order:
-//! * [`accept`] accepts a connection.
+//! * [`accept`] accepts a connection, and gives it to a reactor.
+//! * [`limit`] shares the limit on connections among the clients.
 //! * [`authority`] repairs the first request of old etcd clients.
 //! * [`joining`] merges small frames, so that flow control applies to bursts of small messages.
 //! * [`connection`] runs the HTTP server.
@@ -21,13 +22,16 @@ mod connection;
 mod contained;
 mod guard;
 mod joining;
+mod limit;
 mod paced;
 mod port;
 mod reconnect;
 mod shutdown;
 mod splice;
 
+pub use accept::Acceptor;
 pub use guard::{Guard, Guarded, ToStatus};
+pub use limit::ConnectionLimit;
 pub use paced::PacedBody;
 pub use port::{Direct, Port};
 pub use reconnect::Reconnect;

@@ -169,8 +169,7 @@ pub(super) fn metrics(
         pool: resources.pool.clone(),
         disk_reader: resources.disk_reader.clone(),
         encryption: resources.platform.encryption.clone(),
-        connection_permits: resources.connection_permits.clone(),
-        connections_max: resources.config.listen.connections_max,
+        connections: resources.connections.clone(),
         watch_budget: resources.watch_budget.clone(),
         audit: resources.audit.clone(),
     })

@@ -11,6 +11,7 @@ use holdfast_env::Disk;
 use holdfast_gateway::audit::Audit;
 use holdfast_gateway::users::HASH_THREADS_MAX;
 use holdfast_gateway::{DiskReader, READS_MAX, WatchBudget};
+use holdfast_grpc::ConnectionLimit;
 use holdfast_model::{
     ClusterId, ClusterMap, KeyspaceDescriptor, NodeDescriptor, NodeId, RangeDescriptor, RangeEpoch,
     RangeId, RequestLimits, Revision, SYSTEM_KEYSPACE, Span,
@@ -19,7 +20,6 @@ use holdfast_runtime::account::Accounts;
 use holdfast_runtime::net::Listener;
 use holdfast_runtime::{Pool, Priority, Reactors};
 use holdfast_wire::v1;
-use tokio::sync::Semaphore;
 
 use super::listen::{BoundPort, bind, bind_clients};
 use super::refusal::with_remedy;
@@ -58,8 +58,8 @@ pub(super) struct NodeResources {
     pub(super) identity_pool: Pool,
     /// A thread for the blocking steps of the shutdown.
     pub(super) shutdown_pool: Pool,
-    /// One permit for each client connection that may still be opened.
-    pub(super) connection_permits: Arc<Semaphore>,
+    /// The client connections of all ports.
+    pub(super) connections: Arc<ConnectionLimit>,
     /// The resources that each keyspace uses.
     pub(super) accounts: Accounts,
     /// The memory for open watches.
@@ -120,7 +120,7 @@ pub(super) async fn prepare(
         check_single(&config, &map, identity.membership().is_some())?;
     }
     Ok(NodeResources {
-        connection_permits: Arc::new(Semaphore::new(config.listen.connections_max)),
+        connections: ConnectionLimit::new(config.listen.connections_max),
         accounts: Accounts::default(),
         watch_budget: WatchBudget::new(config.admission.watch_bytes_max),
         audit: Audit::new(config.audit.settings()),

@@ -18,7 +18,6 @@ use holdfast_gateway::api::ApiError;
 use holdfast_grpc as grpc;
 use holdfast_runtime::net::Listener;
 use holdfast_runtime::{BoxFuture, Deadline, Tasks, Workers};
-use tokio::sync::Semaphore;
 
 use super::components::{audit_writer, gateway, metrics, registry_deps, system, transport};
 use super::listen::BoundPort;
@@ -58,7 +57,7 @@ impl Node {
         &self,
         clients: Vec<BoundPort>,
         peer: Arc<dyn Listener>,
-        connection_permits: Arc<Semaphore>,
+        connections: Arc<grpc::ConnectionLimit>,
     ) -> Result<(), StartError> {
         let service = PeerService::new(
             &self.transport,
@@ -87,23 +86,23 @@ impl Node {
         self.tasks.spawn(self.registry.clone().monitor_disk(self.tasks.stop_signal()));
         // Clients can be authenticated only once this node has read the cluster's users.
         self.system.users.await_current_users(self.transport.newest_map()).await;
-        clients.into_iter().try_for_each(|port| self.serve_clients(port, &connection_permits))
+        clients.into_iter().try_for_each(|port| self.serve_clients(port, &connections))
     }
 
     fn serve_clients(
         &self,
         client: BoundPort,
-        connection_permits: &Arc<Semaphore>,
+        connections: &Arc<grpc::ConnectionLimit>,
     ) -> Result<(), StartError> {
-        let broken = |e: ApiError| StartError::System(e.to_string());
-        for reactor in 0..self.reactors.len() {
-            let listener = Box::new(SharedListener(client.listener.clone()));
-            let stop = self.clients.stop_signal();
-            let port = grpc::port(&self.gateway, &client.adapters, stop.clone());
-            let port = port.map_err(broken)?;
-            let served = port.serve(listener, connection_permits.clone(), stop);
-            self.clients.spawn_on(self.reactors.handle(reactor), served);
-        }
+        let stop = self.clients.stop_signal();
+        let port = |_| grpc::port(&self.gateway, &client.adapters, stop.clone()).map(Arc::new);
+        let ports: Result<_, ApiError> = (0..self.reactors.len()).map(port).collect();
+        let ports = ports.map_err(|e| StartError::System(e.to_string()))?;
+        let reactors = self.reactors.clone();
+        let acceptor = grpc::Acceptor { reactors, ports, limit: connections.clone(), stop };
+        let served = acceptor.serve(Box::new(SharedListener(client.listener)));
+        // The listener was bound on reactor 0.
+        self.clients.spawn_on(self.reactors.handle(0), served);
         Ok(())
     }
 
@@ -154,7 +153,7 @@ async fn start_components(resources: NodeResources, single: bool) -> Result<Node
     loads.attach(gateway.range_requests(), gateway.range_rates());
     let NodeResources { config, locked_dir, identity, reactors, pool, shutdown_pool, .. } =
         resources;
-    let connection_permits = resources.connection_permits;
+    let connections = resources.connections;
     let transfer_pool = resources.transfer_pool;
     let clients = resources.clients;
     let peer = resources.peer;
@@ -189,9 +188,10 @@ async fn start_components(resources: NodeResources, single: bool) -> Result<Node
     let stop = node.tasks.stop_signal();
     if matches!(platform.workers, Workers::Threads) {
         node.tasks.spawn(loads.measure(node.reactors.clone(), clock.clone(), stop.clone()));
+        node.tasks.spawn_until_stop(node.reactors.clone().monitor_load());
     }
     node.tasks.spawn(platform.encryption.reload_periodically(node.pool.clone(), clock, stop));
-    node.serve(clients, peer, connection_permits).await?;
+    node.serve(clients, peer, connections).await?;
     if single {
         node.bootstrap_single().await?;
     }

@@ -12,6 +12,7 @@ use holdfast_env::{Clock, Disk};
 use holdfast_gateway::audit::Audit;
 use holdfast_gateway::monitoring::Activities;
 use holdfast_gateway::{DiskReader, MapCache, WatchBudget};
+use holdfast_grpc::ConnectionLimit;
 use holdfast_journal::{SYNC_TIMES, SyncTimes};
 use holdfast_replica::{Role, role_name};
 use holdfast_runtime::Pool;
@@ -23,8 +24,6 @@ use prometheus_client::encoding::{
 };
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Unit;
-
-use tokio::sync::Semaphore;
 
 use crate::encryption::Encryption;
 use crate::peers::Transport;
@@ -54,9 +53,8 @@ pub struct MetricSources {
     /// The threads for the disk reads of requests.
     pub disk_reader: Arc<DiskReader>,
     pub encryption: Encryption,
-    /// One permit for each client connection that may still be opened.
-    pub connection_permits: Arc<Semaphore>,
-    pub connections_max: usize,
+    /// The client connections of all ports.
+    pub connections: Arc<ConnectionLimit>,
     /// The memory for open watches.
     pub watch_budget: WatchBudget,
     /// The queue of audit records; `None` if auditing is off.
@@ -199,8 +197,7 @@ impl MetricSources {
         page.gauge("newest_version", "Newest cluster version that this binary supports", newest)?;
         let connected = self.transport.connected().len() as u64;
         page.gauge("connected_nodes", "Other nodes that are currently reachable", connected)?;
-        let connections =
-            self.connections_max.saturating_sub(self.connection_permits.available_permits()) as u64;
+        let connections = self.connections.open_count() as u64;
         page.gauge("client_connections", "Open client connections", connections)?;
         let queued = (self.pool.queued() + self.disk_reader.queued()) as u64;
         page.gauge("blocking_queue", "Blocking jobs waiting for a thread", queued)?;

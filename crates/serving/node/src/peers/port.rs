@@ -8,8 +8,8 @@ use std::pin::pin;
 
 use futures_util::{FutureExt, StreamExt};
 use holdfast_model::limits::PEER_MESSAGE_BYTES_MAX;
-use holdfast_runtime::Affinity;
 use holdfast_runtime::net::{self, Listener, Stream};
+use holdfast_runtime::{Affinity, Assignment, Reactors};
 use holdfast_wire::peer::v1::peer_server::PeerServer;
 use hyper::body::Incoming;
 use hyper::server::conn::http2;
@@ -20,6 +20,32 @@ use tonic::codegen::Service;
 use super::service::PeerService;
 use super::timeouts::{IdleTimeoutStream, PING_INTERVAL, PING_TIMEOUT};
 use super::transport::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES, STREAMS_MAX};
+
+/// Moves a connection with forwarded commands away from the reactor of their ranges while that is
+/// overloaded. Another reactor then decrypts, decodes and admits them, as it does for clients.
+pub(super) struct Shedding {
+    affinity: Affinity,
+    /// The reactor of the ranges.
+    home: usize,
+    /// Set while the connection is on another reactor.
+    away: Option<Assignment>,
+}
+
+impl Shedding {
+    pub(super) fn new(affinity: Affinity, home: usize) -> Self {
+        Self { affinity, home, away: None }
+    }
+
+    /// Moves the connection if the overload has begun or ended.
+    pub(super) fn update(&mut self, reactors: &Reactors) {
+        let is_overloaded = reactors.is_overloaded(self.home);
+        if is_overloaded != self.away.is_some() {
+            self.away = is_overloaded.then(|| reactors.assign());
+            let reactor = self.away.as_ref().map_or(self.home, Assignment::reactor);
+            self.affinity.move_to(reactors.handle(reactor));
+        }
+    }
+}
 
 /// Runs the requests of a connection on its reactor.
 #[derive(Clone)]
@@ -65,4 +91,53 @@ fn serve(stream: Stream, server: PeerServer<PeerService>) {
         .serve_connection(TokioIo::new(stream), service);
     // The node that opened a connection reports its failure.
     affinity.spawn(Box::pin(connection.map(drop)));
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use holdfast_runtime::{sleep, spawn, spawn_on, timeout, yield_now};
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    /// Waits until the tasks of the connection run on a thread whose name `is_expected` accepts.
+    async fn await_thread(
+        shedding: &mut Shedding,
+        reactors: &Reactors,
+        is_expected: impl Fn(&str) -> bool,
+    ) {
+        let moved = async {
+            loop {
+                shedding.update(reactors);
+                let (sender, thread) = oneshot::channel();
+                let report = async { drop(sender.send(std::thread::current())) };
+                shedding.affinity.spawn(Box::pin(report));
+                if is_expected(thread.await.unwrap().name().unwrap()) {
+                    return;
+                }
+                sleep(Duration::from_millis(20)).await;
+            }
+        };
+        timeout(Duration::from_secs(60), moved).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn forwarded_commands_leave_an_overloaded_reactor_and_return_afterwards() {
+        let reactors = Reactors::start("test", 4).unwrap();
+        spawn(reactors.clone().monitor_load());
+        let mut shedding = Shedding::new(Affinity::default(), 2);
+        shedding.affinity.move_to(reactors.handle(2));
+        await_thread(&mut shedding, &reactors, |name| name == "test-2").await;
+        let load = spawn_on(reactors.handle(2), async {
+            loop {
+                std::hint::black_box((0..1_000_000_u64).map(std::hint::black_box).max());
+                yield_now().await;
+            }
+        });
+        await_thread(&mut shedding, &reactors, |name| name != "test-2").await;
+        load.abort();
+        await_thread(&mut shedding, &reactors, |name| name == "test-2").await;
+    }
 }

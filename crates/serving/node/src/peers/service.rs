@@ -249,7 +249,9 @@ impl Peer for PeerService {
         let inbound = self.inner.inbound.get().cloned();
         let inbound = inbound.ok_or_else(|| Status::unavailable("this node is starting"))?;
         let lane = hello.from_reactor as usize;
-        affinity.move_to(self.inner.reactors.handle(lane)).await;
+        affinity.move_to(self.inner.reactors.handle(lane));
+        holdfast_runtime::yield_now().await;
+        let mut shedding = (class == Class::Forward).then(|| port::Shedding::new(affinity, lane));
         let own_hello = link::hello(&self.inner, node, lane, class);
         let handlers = (inbound.clone(), self.forward.clone());
         let tracker = self.inner.identity.track_journal_end(node, hello.boot_id);
@@ -261,6 +263,7 @@ impl Peer for PeerService {
                 return Err(Status::failed_precondition("the sender was declared lost"));
             }
             tracker.note(frame.journal_end);
+            shedding.iter_mut().for_each(|shedding| shedding.update(&inner.reactors));
             last_contact.iter().for_each(|at| at.store(inner.now_ms(), Ordering::Relaxed));
             Ok(frame)
         });

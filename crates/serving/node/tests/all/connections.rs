@@ -1,15 +1,23 @@
 //! The load that connections of clients and nodes withstand, and the services they offer.
 
+use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
+use holdfast_grpc::{Adapter, Direct};
+use holdfast_node::Platform;
 use holdfast_runtime::net::{Net, RealNet, Stream};
-use holdfast_runtime::{Deadline, timeout};
-use holdfast_testnode::eventually;
+use holdfast_runtime::{BoxFuture, Deadline, timeout};
+use holdfast_testnode::{eventually, world};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::body::Body;
 use tonic::client::GrpcService;
+use tonic::service::Routes;
+use tonic::transport::Endpoint;
 use tonic_health::pb::health_client::HealthClient;
 use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus};
 
@@ -121,7 +129,7 @@ async fn every_port_knows_the_health_of_every_service() {
     // A task may take about a hundred locks before it has to let others run.
     let (running, ports) = Running::with_ports(40).await;
     for port in ports {
-        let channel = tonic::transport::Endpoint::from_shared(format!("http://{port}")).unwrap();
+        let channel = Endpoint::from_shared(format!("http://{port}")).unwrap();
         let mut health = HealthClient::new(channel.connect().await.unwrap());
         for service in ["", "holdfast.v1.Kv", "holdfast.v1.Lock", "holdfast.v1.Cluster"] {
             let request = HealthCheckRequest { service: service.into() };
@@ -187,5 +195,77 @@ async fn connections_beyond_the_limit_are_closed_until_another_one_ends() {
     assert_eq!(timeout(LIMIT, is_served()).await, Ok(false));
     drop(first);
     eventually("its place is free", is_served).await;
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn client_without_connections_displaces_the_newest_of_a_client_that_has_all() {
+    let running = Running::on_platform(world(), &["listen.connections_max=4"]).await;
+    let address = running.node.client_address();
+    let connect = async |from: std::net::IpAddr| {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind((from, 0).into()).unwrap();
+        socket.connect(address).await.unwrap()
+    };
+    let mut streams = Vec::new();
+    let (greedy, other) = ([127, 0, 0, 1].into(), address.ip());
+    for (from, is_admitted) in
+        [[(greedy, true); 4].as_slice(), &[(greedy, false), (other, true)]].concat()
+    {
+        let mut stream = connect(from).await;
+        let _ = stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await;
+        let _ = stream.write_all(&frame(SETTINGS, 0, 0, &[])).await;
+        assert_eq!(timeout(LIMIT, stream.read_u8()).await.unwrap().is_ok(), is_admitted, "{from}");
+        streams.push(stream);
+    }
+    assert!(timeout(LIMIT, streams[3].read_to_end(&mut Vec::new())).await.is_ok());
+    let page = running.node.metrics().render().unwrap();
+    assert!(page.lines().any(|line| line == "holdfast_client_connections 4"), "{page}");
+    drop(streams);
+    running.stop().await;
+}
+
+/// A service that fails each request with the name of the thread that serves its connection.
+struct ThreadName;
+
+impl Direct for ThreadName {
+    fn name(&self) -> &'static str {
+        "holdfast.v1.Cluster"
+    }
+
+    fn dispatch(
+        &mut self,
+        _: http::Request<Body>,
+    ) -> BoxFuture<'static, Result<http::Response<Body>, Infallible>> {
+        let status = tonic::Status::unknown(std::thread::current().name().unwrap());
+        Box::pin(async { Ok(status.into_http()) })
+    }
+
+    fn boxed_clone(&self) -> Box<dyn Direct> {
+        Box::new(Self)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_reactor_of_eight_gets_more_than_12_of_64_connections_that_open_at_once() {
+    let adapter = Adapter {
+        keyspace: "default".into(),
+        directly: Arc::new(|_| vec![Box::new(ThreadName)]),
+        mount: Arc::new(|_, routes| routes),
+        pages: Arc::new(|_| Routes::default()),
+        descriptors: &[],
+    };
+    let platform = Platform { adapters: vec![adapter], ..world() };
+    let running = Running::on_platform(platform, &["runtime.reactors=8"]).await;
+    let channels = join_all((0..64).map(|_| running.channel())).await;
+    let mut counts = BTreeMap::<String, usize>::new();
+    for channel in &channels {
+        let status = raw_call(channel.clone(), "/holdfast.v1.Cluster/Status", Bytes::new()).await;
+        *counts.entry(status.unwrap_err().message().to_owned()).or_default() += 1;
+    }
+    let is_even =
+        |(thread, count): (&String, &usize)| thread.starts_with("reactor") && *count <= 12;
+    assert!(counts.iter().all(is_even), "{counts:?}");
+    drop(channels);
     running.stop().await;
 }

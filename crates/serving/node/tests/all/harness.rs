@@ -117,6 +117,13 @@ impl Running {
         Self { node, machine }
     }
 
+    /// Starts a single node on `platform`, with further settings.
+    pub async fn on_platform(platform: Platform, sets: &[&str]) -> Self {
+        let machine = Stopped::empty();
+        let node = machine.try_start(platform, true, sets).await.unwrap();
+        Self { node, machine }
+    }
+
     async fn start(single: bool, sets: &[&str]) -> Self {
         Stopped::empty().start_with(single, sets).await
     }
