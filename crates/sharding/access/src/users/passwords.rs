@@ -21,6 +21,10 @@
 //!
 //! A correct password is cached, and later recognized without hashing. So a flood at a user's name
 //! does not lock out that user.
+//!
+//! Of concurrent logins with the same name and password, only one enters the queues. The others
+//! wait for it, and then find the password in the cache. If it was wrong, each is checked like any
+//! other login, so that equal guesses gain nothing. Whether the user exists plays no part in this.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -122,6 +126,7 @@ pub(super) struct Passwords {
     users: Lane,
     /// The callers that wait in any lane, so that the oldest can be rejected.
     waiting: RecentWaiters,
+    equal_logins: EqualLogins,
     cache: Arc<PasswordCache>,
 }
 
@@ -189,6 +194,20 @@ struct ThreadGrant {
 #[derive(Debug, Default)]
 struct RecentWaiters(Mutex<VecDeque<oneshot::Sender<()>>>);
 
+/// The logins in progress, by range, user name and fingerprint. The lock is held briefly.
+#[derive(Default)]
+struct EqualLogins(Mutex<BTreeMap<LoginKey, Queue>>);
+
+type LoginKey = (RangeId, String, [u8; 32]);
+
+/// One of the [`EqualLogins`].
+struct EqualLogin<'a> {
+    all: &'a EqualLogins,
+    key: LoginKey,
+    /// Lets one of them check the password. It is closed when the result is known.
+    grant: Arc<Semaphore>,
+}
+
 /// A password to check.
 #[derive(Clone)]
 struct Login {
@@ -254,9 +273,7 @@ impl Lane {
     /// Joins the queue of `group`.
     fn ticket(&self, group: QueueKey) -> Result<QueueTicket, ApiError> {
         let mut queues = self.queues.lock();
-        let queue = queues
-            .entry(group.clone())
-            .or_insert_with(|| Queue { callers: 0, grant: Arc::new(Semaphore::new(1)) });
+        let queue = queues.entry(group.clone()).or_insert_with(Queue::new);
         if queue.callers >= CALLERS_PER_QUEUE_MAX {
             return Err(overloaded());
         }
@@ -314,11 +331,21 @@ impl Drop for WaitListEntry<'_> {
 
 impl Drop for QueueTicket {
     fn drop(&mut self) {
-        let mut queues = self.queues.lock();
-        if let Some(queue) = queues.get_mut(&self.group) {
+        Queue::leave(&mut self.queues.lock(), &self.group);
+    }
+}
+
+impl Queue {
+    fn new() -> Self {
+        Self { callers: 0, grant: Arc::new(Semaphore::new(1)) }
+    }
+
+    /// Removes a caller from the queue of `key`, and the queue with its last caller.
+    fn leave<K: Ord>(queues: &mut BTreeMap<K, Self>, key: &K) {
+        if let Some(queue) = queues.get_mut(key) {
             queue.callers -= 1;
             if queue.callers == 0 {
-                queues.remove(&self.group);
+                queues.remove(key);
             }
         }
     }
@@ -334,6 +361,30 @@ impl RecentWaiters {
             senders.pop_front();
         }
         displaced
+    }
+}
+
+impl fmt::Debug for EqualLogins {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("EqualLogins(…)")
+    }
+}
+
+impl EqualLogins {
+    /// Joins the logins with this key, unless there are [`CALLERS_MAX`] already.
+    fn join(&self, key: LoginKey) -> Option<EqualLogin<'_>> {
+        let mut all = self.0.lock();
+        let equal = all.entry(key.clone()).or_insert_with(Queue::new);
+        (equal.callers < CALLERS_MAX).then(|| {
+            equal.callers += 1;
+            EqualLogin { all: self, key, grant: equal.grant.clone() }
+        })
+    }
+}
+
+impl Drop for EqualLogin<'_> {
+    fn drop(&mut self) {
+        Queue::leave(&mut self.all.0.lock(), &self.key);
     }
 }
 
@@ -369,6 +420,7 @@ impl Passwords {
             addresses: Lane::new(),
             users: Lane::new(),
             waiting: RecentWaiters::default(),
+            equal_logins: EqualLogins::default(),
             cache: Arc::default(),
         }
     }
@@ -431,12 +483,36 @@ impl Passwords {
         // An unknown name costs an HMAC of the same length.
         let sealed = hash.as_deref().unwrap_or(&[0; HASH_BYTES]);
         let fingerprint = self.cache.fingerprint(sealed, &password, entropy);
-        // Checked again after the wait: an earlier caller may have had the same password.
-        let is_cached = || self.cache.has(&fingerprint);
-        if is_cached() {
+        if self.cache.has(&fingerprint) {
             return Ok(true);
         }
         let login = Login { password, hash, fingerprint };
+        if let Some(equal) =
+            self.equal_logins.join((caller.range, caller.name.to_owned(), fingerprint))
+            && let Ok(_grant) = deadline.limit(equal.grant.acquire()).await.map_err(|_| late())?
+        {
+            // If this caller fails or is canceled, the next one gets the grant.
+            let is_right = self.check_in_lanes(pool, caller, &login, highest, deadline).await?;
+            equal.grant.close();
+            return Ok(is_right);
+        }
+        self.check_in_lanes(pool, caller, &login, highest, deadline).await
+    }
+
+    /// Waits in the three lanes, and checks the password in the first that has a thread.
+    async fn check_in_lanes(
+        &self,
+        pool: &Pool,
+        caller: Caller<'_>,
+        login: &Login,
+        highest: HighestCost<'_>,
+        deadline: Deadline,
+    ) -> Result<bool, ApiError> {
+        // Checked again after each wait: an earlier caller may have had the same password.
+        let is_cached = || self.cache.has(&login.fingerprint);
+        if is_cached() {
+            return Ok(true);
+        }
         let highest = || self.guess_cost(highest());
         let by_name = self.names.ticket(QueueKey::Name(caller.range, caller.name.to_owned()));
         let by_address = self.addresses.ticket(QueueKey::Address(caller.range, caller.address));
@@ -450,13 +526,13 @@ impl Passwords {
         // proceed.
         let mut grant = pin!(select_ok(grants).map_ok(|(grant, _other)| grant));
         if let Some(grant) = grant.as_mut().now_or_never() {
-            return self.check(pool, grant?, &login, highest).await;
+            return self.check(pool, grant?, login, highest).await;
         }
         let refused = self.waiting.join();
         let among_all = async {
             let grant = grant.await?;
             is_begun.store(true, Ordering::Relaxed);
-            self.check(pool, grant, &login, highest).await
+            self.check(pool, grant, login, highest).await
         };
         let among_users = async {
             let is_user = login.hash.is_some();
@@ -470,7 +546,7 @@ impl Passwords {
             if grant.is_some() && (is_begun.load(Ordering::Relaxed) || is_soon()) {
                 return Ok(false);
             }
-            self.check(pool, grant, &login, || self.cost).await
+            self.check(pool, grant, login, || self.cost).await
         };
         tokio::select! {
             biased;
@@ -536,6 +612,11 @@ fn overloaded() -> ApiError {
     ApiError::Overloaded { what, retry_after: RETRY_AFTER }
 }
 
+/// The error for a caller whose deadline has passed in a queue.
+fn late() -> ApiError {
+    ApiError::Deadline("too many password checks are in progress".into())
+}
+
 /// The cost of a hash; `None` if the bytes are not a bcrypt hash.
 pub(super) fn cost_of(hash: &[u8]) -> Option<u32> {
     let parts: bcrypt::HashParts = std::str::from_utf8(hash).ok()?.parse().ok()?;
@@ -558,7 +639,6 @@ async fn permit(
     permits: &Arc<Semaphore>,
     deadline: Deadline,
 ) -> Result<OwnedSemaphorePermit, ApiError> {
-    let late = || ApiError::Deadline("too many password checks are in progress".into());
     let permit = deadline.limit(permits.clone().acquire_owned()).await;
     permit.map_err(|_| late())?.map_err(|_| late())
 }
@@ -721,7 +801,7 @@ mod tests {
             let callers = (0..200).zip(all.iter().cycle());
             let guesses = callers.map(|(number, name)| {
                 let caller = Caller { name, address: from(number % 4), ..ANNA };
-                login_of(&passwords, caller, "guess", Some(&hash))
+                login_of(&passwords, caller, format!("guess-{number}").leak(), Some(&hash))
             });
             let mut crowd: FuturesUnordered<_> = guesses.collect();
             assert_eq!(unconstrained(crowd.next()).now_or_never(), None);
@@ -757,10 +837,11 @@ mod tests {
             _ => format!("invented-{number}"),
         });
         let names: Vec<String> = names.collect();
-        let guesses = names.iter().map(|name| {
+        let guesses = names.iter().enumerate().map(|(number, name)| {
+            let text: &'static str = format!("guess-{number}").leak();
             let caller = Caller { name, address: from(1), ..ANNA };
             let known = name.starts_with("user").then_some(hash);
-            let guess = move || login_on(pool, passwords, caller, "guess", known);
+            let guess = move || login_on(pool, passwords, caller, text, known);
             async move { while guess().await == Ok(false) {} }
         });
         let user = async {
@@ -798,7 +879,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn of_ten_thousand_clients_of_fifty_users_nobody_has_to_come_a_third_time() {
+    async fn of_ten_thousand_clients_of_fifty_users_none_is_rejected() {
         const CLIENTS: usize = 10_000;
         let (passwords, mut users) = (Passwords::new(COST), Vec::new());
         for number in 0..50 {
@@ -812,19 +893,67 @@ mod tests {
         let lanes = [&passwords.names, &passwords.addresses, &passwords.users];
         take_threads(&lanes);
         let mut crowd: FuturesUnordered<_> = clients().collect();
-        let mut sent_away = 0;
-        while let Some(answer) = unconstrained(crowd.next()).now_or_never() {
-            assert!(matches!(answer, Some(Err(ApiError::Overloaded { .. }))), "{answer:?}");
-            sent_away += 1;
-        }
-        assert!(sent_away > CLIENTS / 2 && sent_away < CLIENTS, "{sent_away} were sent away");
+        assert_eq!(unconstrained(crowd.next()).now_or_never(), None);
         lanes.iter().for_each(|lane| lane.threads.add_permits(HASHES_PER_LANE_MAX));
-        while let Some(answer) = crowd.next().await {
-            assert!(matches!(answer, Ok(true) | Err(ApiError::Overloaded { .. })), "{answer:?}");
+        while let Some(result) = crowd.next().await {
+            assert_eq!(result, Ok(true));
         }
         for client in clients() {
             assert_eq!(client.now_or_never(), Some(Ok(true)), "no password is hashed again");
         }
+    }
+
+    /// Returns a pool whose jobs take 80 ms, and the number of jobs that it has begun.
+    fn counting_pool() -> (Pool, Arc<AtomicU64>) {
+        let jobs = Arc::new(AtomicU64::new(0));
+        let counted = jobs.clone();
+        let workers = Workers::Tasks(Arc::new(move || {
+            counted.fetch_add(1, Ordering::Relaxed);
+            Duration::from_millis(80)
+        }));
+        (workers.pool("passwords", HASH_THREADS_MAX, CALLERS_MAX).unwrap(), jobs)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn equal_logins_share_one_hash_and_a_wrong_password_among_them_fails() {
+        let (passwords, (pool, jobs)) = (Passwords::new(COST), counting_pool());
+        let hash = hash_of(&passwords, "p").await;
+        let login = |text| login_on(&pool, &passwords, ANNA, text, Some(&hash));
+        let results = join_all((0..300).map(|_| "p").chain(["q"]).map(login)).await;
+        assert_eq!(results, [vec![Ok(true); 300], vec![Ok(false)]].concat());
+        assert_eq!(jobs.load(Ordering::Relaxed), 2);
+        assert!(passwords.equal_logins.0.lock().is_empty());
+    }
+
+    #[tokio::test]
+    async fn equal_logins_succeed_after_the_first_is_canceled() {
+        let passwords = Passwords::new(COST);
+        let hash = hash_of(&passwords, "p").await;
+        let lanes = [&passwords.names, &passwords.addresses, &passwords.users];
+        take_threads(&lanes);
+        let logins = (0..300).map(|_| Box::pin(login(&passwords, "anna", "p", Some(&hash))));
+        let mut logins: Vec<_> = logins.collect();
+        assert!(logins.iter_mut().all(|login| unconstrained(login).now_or_never().is_none()));
+        drop(logins.remove(0));
+        lanes.iter().for_each(|lane| lane.threads.add_permits(HASHES_PER_LANE_MAX));
+        assert_eq!(join_all(logins).await, vec![Ok(true); 299]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn equal_guesses_are_each_checked_and_take_as_long_for_an_invented_name() {
+        let mut durations = Vec::new();
+        for is_user in [true, false] {
+            let (passwords, (pool, jobs)) = (Passwords::new(COST), counting_pool());
+            let hash = is_user.then_some(hash_of(&passwords, "p").await);
+            let deadline = soon();
+            let guess = async |_| {
+                assert_eq!(login_on(&pool, &passwords, ANNA, "q", hash.as_ref()).await, Ok(false));
+                deadline.remaining()
+            };
+            durations.push(join_all((0..10).map(guess)).await);
+            assert!(jobs.load(Ordering::Relaxed) >= 10);
+        }
+        assert_eq!(durations[0], durations[1]);
     }
 
     #[tokio::test]
