@@ -145,7 +145,7 @@ async fn noisy_neighbour(cluster: &Cluster, fleet: &Fleet, round: Duration) -> R
     Ok(Figure::at_most(what, median, 2.0, "×").with_note(format!("{pairs:.1?}")))
 }
 
-/// Has `clients` list all keys for `time`. They must be both served and refused.
+/// Has `clients` list all keys for `time`. Some lists must be served.
 async fn list(cluster: &Cluster, dialer: &Dialer, clients: usize, time: Duration) -> Result<()> {
     let end = Instant::now() + time;
     // Decoding a list blocks its thread, which would add to the latency that the writers measure.
@@ -170,8 +170,8 @@ async fn list(cluster: &Cluster, dialer: &Dialer, clients: usize, time: Duration
     }
     sleep(time).await;
     let counts = listers.join_all().await.into_iter().collect::<Result<Vec<_>>>()?;
-    let is_at_limit = counts.iter().any(|one| one.0 > 0) && counts.iter().any(|one| one.1 > 0);
-    ensure!(clients == 0 || is_at_limit, "lists served and refused: {counts:?}");
+    let is_served = counts.iter().any(|one| one.0 > 0);
+    ensure!(clients == 0 || is_served, "lists served and refused: {counts:?}");
     Ok(())
 }
 

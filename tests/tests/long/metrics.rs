@@ -270,7 +270,8 @@ async fn reach_limits(cluster: &Cluster) -> Result<()> {
         ..Default::default()
     };
     until(async || {
-        let puts = (0..100).map(async |key| kv.clone().put(put(key)).await);
+        // More than the rate allows before their deadline.
+        let puts = (0..1_300).map(async |key| kv.clone().put(put(key)).await);
         let refused = try_join_all(puts).await.err().context("nothing is refused")?;
         let text = "keyspace \"bounded\" is limited to 20 operations per second";
         ensure!(refused.message().contains(text), "{refused:?}");

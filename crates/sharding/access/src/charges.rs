@@ -50,16 +50,6 @@ pub fn is_read(operation: &Operation) -> bool {
     let branches = match operation {
         Operation::Txn(txn) => [Branch::of(&txn.success), Branch::of(&txn.failure)],
         Operation::Etcd(txn) => [Branch::of_etcd(&txn.success), Branch::of_etcd(&txn.failure)],
-        // These carry the part of a distributed transaction that concerns one range (shard). The
-        // deletions may be in other ranges, so it counts as a read only if it reads.
-        Operation::Prepare(_) | Operation::Decide(_) => {
-            let Some(share) = operation.share() else { return false };
-            let branches = [Branch::of(&share.txn.success), Branch::of(&share.txn.failure)];
-            if !branches.iter().any(|branch| branch.reads) {
-                return false;
-            }
-            branches
-        }
         _ => return false,
     };
     branches.iter().all(|branch| !branch.deletes)

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use holdfast_model::limits::NAME_BYTES_MAX;
 use holdfast_model::{RangeId, SYSTEM_KEYSPACE};
-use holdfast_runtime::account::Accounts;
+use holdfast_runtime::account::{Account, Accounts};
 use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{BoxFuture, Deadline};
 
@@ -51,6 +51,11 @@ impl Admission {
     ) -> Self {
         let cluster = parts.admin.clone();
         Self { topology, authorizer, router, cluster, accounts: parts.accounts.clone() }
+    }
+
+    /// Returns the account of `keyspace`, which must exist.
+    pub(crate) fn account(&self, keyspace: &str) -> Account {
+        self.accounts.of(keyspace)
     }
 
     /// Admits a request to `keyspace`, and moves it to the keyspace's account. If this node's copy

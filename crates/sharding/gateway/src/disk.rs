@@ -10,18 +10,20 @@ use std::io;
 use std::time::Duration;
 
 use holdfast_kv as kv;
+use holdfast_runtime::account::Account;
 use holdfast_runtime::request::RequestId;
 use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{BoxFuture, CallerInterest, Deadline, Pool, PoolError, Priority, Workers};
 
 use crate::errors::ApiError;
+use crate::keyed_semaphore::KeyedSemaphore;
 
 /// Threads for lookups, per reactor: they wait for the disk most of the time, and a disk serves
 /// many reads at once.
 const LOOKUP_THREADS_PER_REACTOR: usize = 8;
 /// Threads for scans, per reactor. They mostly need CPU time, so this is one per core by default.
 const SCAN_THREADS_PER_REACTOR: usize = 2;
-/// Minimum number of threads for lookups and for scans, so that a few long ones delay no others.
+/// Minimum number of threads for each kind of read, so that a few long ones delay no others.
 const THREADS_MIN: usize = 4;
 /// Maximum number of threads for one kind of read.
 const THREADS_MAX: usize = 128;
@@ -51,6 +53,9 @@ pub struct DiskReader {
     lookups: Pool,
     scans: Pool,
     full_scans: Pool,
+    /// One permit for each account. A full scan can take a minute, so the other threads must stay
+    /// free for other keyspaces.
+    full_scan_permits: KeyedSemaphore<Option<String>, 1>,
     backups: Pool,
 }
 
@@ -65,7 +70,8 @@ impl DiskReader {
         Ok(Self {
             lookups: workers.pool("reads", threads(LOOKUP_THREADS_PER_REACTOR), READS_MAX)?,
             scans: workers.pool("scans", threads(SCAN_THREADS_PER_REACTOR), READS_MAX)?,
-            full_scans: workers.pool("counts", 1, READS_MAX)?,
+            full_scans: workers.pool("counts", THREADS_MIN, READS_MAX)?,
+            full_scan_permits: KeyedSemaphore::default(),
             backups: workers.pool_with_priority("backups", low, BACKUP_THREADS, READS_MAX)?,
         })
     }
@@ -73,7 +79,13 @@ impl DiskReader {
     /// Uses `pool` for all kinds of reads.
     #[cfg(test)]
     pub(crate) fn sharing(pool: Pool) -> Self {
-        Self { lookups: pool.clone(), scans: pool.clone(), full_scans: pool.clone(), backups: pool }
+        Self {
+            lookups: pool.clone(),
+            scans: pool.clone(),
+            full_scans: pool.clone(),
+            full_scan_permits: KeyedSemaphore::default(),
+            backups: pool,
+        }
     }
 
     /// Returns the number of reads that wait for a thread.
@@ -119,7 +131,14 @@ impl DiskReader {
         let reader = reader.clone();
         let read = async move {
             let _wait = stages::wait(Stage::Read);
+            let permit = if kind == ReadKind::FullScan {
+                let keyspace = Account::current().map(|account| account.keyspace().to_owned());
+                self.full_scan_permits.take(keyspace).await
+            } else {
+                None
+            };
             let job = move |wanted: &CallerInterest| {
+                let _held_until_the_end = permit;
                 let wanted = wanted.clone();
                 job(&reader.while_wanted(move || wanted.is_wanted()))
             };
@@ -165,7 +184,7 @@ mod tests {
         let kinds = [
             (ReadKind::Lookup, 24),
             (ReadKind::Scan, 6),
-            (ReadKind::FullScan, 1),
+            (ReadKind::FullScan, 4),
             (ReadKind::Backup, 2),
         ];
         let running = Arc::new(Barrier::new(1 + kinds.iter().map(|kind| kind.1).sum::<usize>()));

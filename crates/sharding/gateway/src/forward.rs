@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
-use holdfast_model::NodeId;
+use holdfast_model::{KeyspaceId, NodeId};
 use holdfast_wire::peer::v1::{
-    ForwardRequest, ForwardResponse, ForwardWatchRequest, ForwardWatchResponse,
+    ForwardRequest, ForwardResponse, ForwardWatchRequest, ForwardWatchResponse, RateDemand,
 };
 
 /// Executes operations that other nodes forward; implemented by [`Gateway`](crate::api::Gateway).
@@ -25,6 +25,11 @@ pub trait ForwardHandler: Send + Sync + 'static {
 
     /// Returns the whole status of this node. The requesting node filters it for its client.
     fn status(&self) -> holdfast_wire::v1::StatusResponse;
+
+    /// Returns this node's demands on rate limits, ordered by keyspace.
+    fn rate_demands(&self) -> Vec<RateDemand> {
+        Vec::new()
+    }
 }
 
 /// Sends operations to other nodes; implemented by the transport.
@@ -56,6 +61,11 @@ pub trait ForwardSender: Send + Sync + 'static {
     /// Whether `to` is responding, or stopped only a moment ago.
     fn reaches(&self, _to: NodeId) -> bool {
         true
+    }
+
+    /// Returns the demands on the rate limits of `keyspace` that reachable nodes have reported.
+    fn rate_demands(&self, _keyspace: KeyspaceId) -> Vec<RateDemand> {
+        Vec::new()
     }
 }
 

@@ -36,7 +36,7 @@
 //! * `monitoring`: the measurements from which metrics are rendered.
 //! * `map`, `map_feed`, `routes`: this node's copy of the cluster map, the stream of its changes,
 //!   and the map with the splits that are not published yet.
-//! * `disk`, `memory`, `watch_budget`, `tenant_jobs`: limits on disk reads, memory and long jobs.
+//! * `disk`, `memory`, `watch_budget`: limits on disk reads and memory.
 //! * `keyed_semaphore`: one semaphore for each keyspace, so that none exhausts such a resource.
 
 mod admin;
@@ -65,7 +65,6 @@ mod permissions;
 mod query;
 mod router;
 mod routes;
-mod tenant_jobs;
 #[cfg(test)]
 mod testing;
 mod timing;

@@ -169,7 +169,7 @@ impl Query {
             | Self::Locks(_)
             | Self::Versions(_)
             | Self::Etcd(_) => ReadKind::Scan,
-            // Counts share one thread, and leave the others to the reads of clients.
+            // Counts leave the threads for scans to the reads of clients.
             Self::Size(_) => ReadKind::FullScan,
             _ => ReadKind::Lookup,
         }

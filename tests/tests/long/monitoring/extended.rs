@@ -51,10 +51,10 @@ fn alerts_on_etcd_names_fire_in_their_faults_and_not_otherwise() {
         kv.put(put("large", "")).await?;
         prometheus.resolves(&expected).await?;
 
-        fleet.cli.ok("tenant alter busy --rate 1")?;
+        fleet.cli.ok("tenant alter busy --rate-bytes 1")?;
         let failing = alerts("FailedRequests", &BUSY, &[1]);
         prometheus.fires(&failing).await?;
-        fleet.cli.ok("tenant alter busy --rate 0")?;
+        fleet.cli.ok("tenant alter busy --rate-bytes 0")?;
         prometheus.resolves(&failing).await?;
 
         let leaders = prometheus.query(r#"etcd_server_is_leader{job="busy"} == 1"#)?;

@@ -4,7 +4,9 @@ use std::thread::available_parallelism;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use futures_util::StreamExt;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use holdfast_runtime::net::Net;
 use holdfast_tests::trials::writing_during;
 use holdfast_tests::{Dialer, Fleet, Options, PATIENCE, RawCodec, Rpc, scenario, until};
@@ -73,7 +75,15 @@ fn a_tenant_at_its_limits_gets_clear_errors_and_its_neighbour_none() {
                 .context("a closed connection frees its place")?;
             put_until(&first, "database space exceeded").await?;
             fleet.cli.json_async("tenant alter greedy --quota 1GiB --rate 1").await?;
-            put_until(&first, "too many requests").await
+            // More puts than the rate allows before their deadline.
+            let puts =
+                (0..20).map(async |_| KvClient::new(first.channel()).put(put("k", "")).await);
+            until(async || {
+                let mut refusals = join_all(puts.clone()).await.into_iter().filter_map(Result::err);
+                ensure!(refusals.any(|status| status.message().contains("too many requests")));
+                Ok(())
+            })
+            .await
         };
         writing_during(cluster, &modest, excesses).await.map(drop)
     });
@@ -150,19 +160,23 @@ fn scans_hashes_and_bulk_transactions_of_a_tenant_leave_threads_to_its_neighbour
         };
         let busy = connect("busy").await?;
         let mut own = KvClient::new(busy.clone());
-        let mut neighbour = KvClient::new(connect("other").await?);
+        let other = connect("other").await?;
+        let mut neighbour = KvClient::new(other.clone());
         let step = |request| pb::RequestOp { request: Some(request) };
         let steps = |success| pb::TxnRequest { success, ..<_>::default() };
         for batch in 0..20 {
             let each = |key| step(Step::RequestPut(put(&format!("k{batch}/{key}"), "")));
             own.txn(steps((0..OPERATIONS).map(each).collect())).await?;
         }
-        let mut maintenance = MaintenanceClient::new(busy);
-        let hashes = (0..16).map(async |_| maintenance.clone().hash(pb::HashRequest {}).await);
-        let refusals = join_all(hashes).await.into_iter().filter_map(Result::err);
-        let refusals: Vec<_> = refusals.map(|status| status.message().to_owned()).collect();
-        ensure!(refusals.iter().any(|text| text.contains("too many requests")), "{refusals:?}");
-        until(async || Ok(maintenance.hash(pb::HashRequest {}).await?)).await?;
+        let hash =
+            async |channel| MaintenanceClient::new(channel).hash(patient(pb::HashRequest {})).await;
+        // The neighbour's hash is sent after the first of these, and finishes before the last.
+        let mut hashes: FuturesUnordered<_> = (0..200).map(|_| hash(busy.clone())).collect();
+        hashes.next().await.transpose()?;
+        tokio::select! {
+            hashed = hash(other) => hashed.context("beside hashes")?,
+            _ = hashes.count() => bail!("the neighbour has waited for all hashes"),
+        };
 
         // Each of these transactions reads 300 million records, and does not finish in this test.
         let beside = async |txn: pb::TxnRequest, copies| {

@@ -997,6 +997,26 @@ pub struct Frame {
     /// Whether the sender has too little disk space for the import of a keyspace.
     #[prost(bool, tag = "16")]
     pub refuses_imports: bool,
+    /// Sent like `reach`, but not in every frame; absent = unchanged. From version 0.4.0 on.
+    #[prost(message, optional, tag = "17")]
+    pub rate_demands: ::core::option::Option<RateDemands>,
+}
+/// The sender's use of the keyspaces with a rate limit, by which nodes divide those limits.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RateDemands {
+    /// Ordered by keyspace. Idle keyspaces are left out.
+    #[prost(message, repeated, tag = "1")]
+    pub keyspaces: ::prost::alloc::vec::Vec<RateDemand>,
+}
+/// The parts of a keyspace's limits that a node has recently used, or has requests waiting for.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RateDemand {
+    #[prost(uint64, tag = "1")]
+    pub keyspace_id: u64,
+    #[prost(uint32, tag = "2")]
+    pub operations_millionths: u32,
+    #[prost(uint32, tag = "3")]
+    pub bytes_millionths: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Reach {

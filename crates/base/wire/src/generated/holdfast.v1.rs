@@ -2888,8 +2888,8 @@ pub struct Keyspace {
     pub owner: ::prost::alloc::string::String,
 }
 /// The key quota and rate limits of a keyspace. A limit that is unset or 0 does not apply. Requests
-/// above a rate limit fail with `ERROR_CODE_OVERLOADED`, except for deletes, releases and
-/// keep-alives.
+/// above a rate limit wait, and fail with `ERROR_CODE_OVERLOADED` if they would miss their deadline.
+/// Deletes, releases and keep-alives are exempt.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeyspaceLimits {
     /// The maximum number of keys. It is enforced in the same way as `quota_bytes`.

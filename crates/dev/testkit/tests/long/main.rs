@@ -16,6 +16,7 @@ mod names;
 mod one_way;
 mod public_histories;
 mod quotas;
+mod rates;
 mod readiness;
 mod runs;
 mod scenes;

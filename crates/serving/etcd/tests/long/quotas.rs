@@ -13,8 +13,8 @@ use holdfast_wire::v1::cluster_client::ClusterClient;
 use holdfast_wire::v1::kv_client::KvClient;
 use holdfast_wire::v1::session_client::SessionClient;
 use holdfast_wire::v1::{
-    AlterKeyspaceRequest, CreateKeyspaceRequest, DeleteRequest, GetRequest, KeyspaceLimits,
-    PutRequest, SessionOpenRequest,
+    AlterKeyspaceRequest, BatchGetRequest, CreateKeyspaceRequest, DeleteRequest, GetRequest,
+    KeyspaceLimits, PutRequest, SessionOpenRequest,
 };
 use serde_json::json;
 use tonic::{Code, Status};
@@ -207,7 +207,7 @@ async fn a_keyspace_gets_no_more_keys_than_its_quota_until_some_are_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_keyspace_beyond_its_rate_is_told_when_to_go_on_and_may_still_delete() {
+async fn requests_beyond_a_rate_wait_or_get_a_retry_delay_and_deletes_pass() {
     let running = Running::start().await;
     let limits = KeyspaceLimits { operations_per_second: Some(5), ..Default::default() };
     let create = CreateKeyspaceRequest {
@@ -219,24 +219,26 @@ async fn a_keyspace_beyond_its_rate_is_told_when_to_go_on_and_may_still_delete()
     let mut cluster = ClusterClient::new(running.channel().await);
     soon(cluster.create_keyspace(create)).await.unwrap();
     let mut kv = KvClient::new(running.channel().await);
-    let refused = loop {
-        if let Err(refused) = soon(kv.put(native("slow", "a", 1))).await {
-            break refused;
-        }
-    };
+    for _ in 0..3 {
+        soon(kv.put(native("slow", "a", 1))).await.expect("it waits for the rate");
+    }
+    // The rate allows this batch in a minute, which is after the deadline of the next request.
+    let keys = (0..300).map(|number| format!("{number}").into()).collect();
+    let batch = BatchGetRequest { keyspace: "slow".to_owned(), keys, ..Default::default() };
+    soon(kv.batch_get(batch)).await.unwrap();
+    let refused = soon(kv.put(native("slow", "a", 1))).await.unwrap_err();
     assert_eq!(refused.code(), Code::ResourceExhausted);
     let text = "keyspace \"slow\" is limited to 5 operations per second";
     assert!(refused.message().contains(text), "{refused:?}");
     let info = holdfast_wire::error_info(&refused).unwrap();
-    assert!(info.retryable && (1..=1_000).contains(&info.retry_after_ms), "{info:?}");
+    assert!(info.retryable && (1..=60_000).contains(&info.retry_after_ms), "{info:?}");
     let get = GetRequest { keyspace: "slow".to_owned(), key: "a".into(), ..Default::default() };
-    let unread = until(true, async || kv.get(get.clone()).await).await.unwrap();
+    let unread = soon(kv.get(get)).await.unwrap_err();
     assert!(unread.message().contains(text), "{unread:?}");
     let (keyspace, key) = ("slow".to_owned(), "a".into());
     let delete = DeleteRequest { keyspace, key, ..Default::default() };
     assert_eq!(soon(kv.delete(delete)).await.unwrap().into_inner().deleted, 1);
     soon(kv.put(native("default", "a", 1))).await.expect("other keyspaces go on");
-    until(false, async || kv.put(native("slow", "b", 1)).await).await;
     running.stop().await;
 }
 

@@ -21,7 +21,7 @@ use holdfast_replica::PeerError;
 use holdfast_runtime::{Backoff, jitter};
 use holdfast_wire::peer::v1::hello::Class;
 use holdfast_wire::peer::v1::peer_client::PeerClient;
-use holdfast_wire::peer::v1::{Frame, Hello, KeyspacePort, RangeSize, Reach, Room};
+use holdfast_wire::peer::v1::{Frame, Hello, KeyspacePort, RangeSize, RateDemand, Reach, Room};
 use tokio::sync::{Notify, oneshot, watch};
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
@@ -92,6 +92,8 @@ pub(super) struct PeerNode {
     pub(super) flushes_fail: AtomicBool,
     /// The nodes that it cannot reach, as last reported; `None` from an earlier release.
     pub(super) reach: Mutex<Option<Reach>>,
+    /// Its demands on rate limits, ordered by keyspace, as last reported.
+    pub(super) rate_demands: Mutex<Vec<RateDemand>>,
     /// Its client ports that serve other protocols than the native one, as last reported.
     pub(super) ports: Mutex<Vec<KeyspacePort>>,
     /// The sizes of the ranges that it leads and that count towards a quota, as last reported.
@@ -375,6 +377,11 @@ pub(super) async fn read(
                     node.disk_hangs.store(frame.disk_hangs, Ordering::Relaxed);
                     node.flushes_fail.store(frame.flushes_fail, Ordering::Relaxed);
                     *node.reach.lock() = frame.reach.take();
+                    // A new stream begins without demands.
+                    if frame.hello.is_some() || frame.rate_demands.is_some() {
+                        let demands = frame.rate_demands.take().unwrap_or_default();
+                        *node.rate_demands.lock() = demands.keyspaces;
+                    }
                 }
                 if let Some(hello) = &frame.hello {
                     tracker = inner.identity.track_journal_end(node.id, hello.boot_id);

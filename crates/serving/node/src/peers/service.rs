@@ -37,6 +37,8 @@ use crate::identity::ReportedIdentity;
 
 /// A stream whose first frame does not come within this time is closed.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+/// Shortest interval between two reports of the demands on rate limits to one peer.
+const DEMANDS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The service; one per node, cloned for every reactor.
 #[derive(Clone)]
@@ -174,6 +176,36 @@ impl PeerService {
     }
 }
 
+/// Adds the state of this node to the frames of a peer's primary stream.
+struct Reporter {
+    inner: Arc<TransportState>,
+    forward: Arc<dyn ForwardHandler>,
+    /// The time from which a frame may carry the demands on rate limits again.
+    demands_due: Duration,
+    had_demands: bool,
+}
+
+impl Reporter {
+    fn new(service: &PeerService) -> Self {
+        let (inner, forward) = (service.inner.clone(), service.forward.clone());
+        Self { inner, forward, demands_due: Duration::ZERO, had_demands: false }
+    }
+
+    fn add_to(&mut self, frame: &mut wire::Frame) {
+        frame.reach = Some(self.inner.own_reach());
+        let now = self.inner.clock.monotonic();
+        if now < self.demands_due {
+            return;
+        }
+        self.demands_due = now + DEMANDS_INTERVAL;
+        let keyspaces = self.forward.rate_demands();
+        let had_demands = std::mem::replace(&mut self.had_demands, !keyspaces.is_empty());
+        if had_demands || self.had_demands {
+            frame.rate_demands = Some(wire::RateDemands { keyspaces });
+        }
+    }
+}
+
 type Frames = Pin<Box<dyn Stream<Item = Result<wire::Frame, Status>> + Send>>;
 
 #[tonic::async_trait]
@@ -269,10 +301,10 @@ impl Peer for PeerService {
         });
         let ping = self.inner.ping(lane, class);
         let served = StreamServer::new(frames, handlers, node, own_hello, ping);
-        let reporter = link::is_primary(lane, class).then(|| self.inner.clone());
-        let served = served.map_ok(move |frame| {
-            let reach = reporter.as_ref().map(|inner| inner.own_reach());
-            introduce::with_journal_end(wire::Frame { reach, ..frame }, &*inbound)
+        let mut reporter = link::is_primary(lane, class).then(|| Reporter::new(self));
+        let served = served.map_ok(move |mut frame| {
+            reporter.iter_mut().for_each(|reporter| reporter.add_to(&mut frame));
+            introduce::with_journal_end(frame, &*inbound)
         });
         // Each stream has its own stop signal, because every poll locks it.
         let stop = self.inner.tasks.child().stop_signal();

@@ -13,9 +13,9 @@ async fn rate_refuses_the_whole_transaction_unless_it_only_deletes() {
     let space = Keyspace::create(&node, "four", 4).await;
     let [a, b, c, _] = &quarters("k");
     space.run([add(b, 1), add(c, 1)]).await.unwrap();
-    let limits = Some(v1::KeyspaceLimits { operations_per_second: Some(1), ..<_>::default() });
+    let limits = Some(v1::KeyspaceLimits { bytes_per_second: Some(1), ..<_>::default() });
     space.alter(v1::AlterKeyspaceRequest { limits, ..<_>::default() }).await;
-    eventually("the writes of the parts are refused", || async {
+    eventually("the transaction is refused", || async {
         let before = space.value(b).await;
         let result = space.run([delete(a), add(b, 1), add(c, 1)]).await;
         assert_eq!(space.value(b).await == before, result.is_err());

@@ -25,41 +25,42 @@ use futures_util::{Stream, StreamExt, TryFutureExt, stream};
 use holdfast_kv::SizePage;
 use holdfast_model::DEFAULT_KEYSPACE;
 use holdfast_model::limits::NAME_BYTES_MAX;
+use holdfast_runtime::account::Account;
 use holdfast_runtime::request::contain;
 use holdfast_runtime::{Deadline, spawn};
 use holdfast_wire::v1;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 use super::inspection::until_error;
 use crate::admission::Admission;
 use crate::auth::{Access, Identity};
+use crate::keyed_semaphore::KeyedSemaphore;
 use crate::limits::at_most;
 use crate::permissions::Authorizer;
 use crate::query::{Query, QueryResult, ReadSpec, explain_unsupported_query};
 use crate::router::Router;
-use crate::tenant_jobs::TenantJobs;
 use crate::topology::{Locator, RangeSpan, Topology};
 use crate::types::{ApiError, ApiStream, CallContext, HistoryPoint};
 
-/// Maximum number of counts that a node serves at the same time.
-pub(crate) const COUNTS_MAX: usize = 16;
+/// Maximum number of counts of one keyspace that a node serves at the same time.
+const COUNTS_MAX: usize = 16;
 /// Time that a caller should wait after it was refused because of [`COUNTS_MAX`].
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Ranges that one count reads at the same time.
 const RANGES_AT_ONCE: usize = 4;
 
+/// The permits of the counts in progress, by keyspace.
+pub(crate) type CountPermits = KeyedSemaphore<String, COUNTS_MAX>;
+
 type Totals = Result<v1::CountKeysResponse, ApiError>;
 
 /// Serves [`crate::api::Gateway::count_keys`].
 pub(crate) struct KeyCounter {
-    /// Limits the concurrent counts of each tenant (an etcd keyspace with its own CA).
-    pub jobs: Arc<TenantJobs>,
     pub admission: Arc<Admission>,
     pub router: Arc<Router>,
     pub topology: Arc<Topology>,
     pub authorizer: Arc<Authorizer>,
-    /// One permit for each of [`COUNTS_MAX`].
-    pub permits: Arc<Semaphore>,
+    pub permits: Arc<CountPermits>,
 }
 
 /// The reads of one count.
@@ -97,16 +98,13 @@ impl KeyCounter {
             counter.allow(&who, &count.keyspace)?;
             counter.admission.check_access(&count.call(), &count.keyspace).await?;
             let ranges = counter.topology.ranges_of_prefix(&count.keyspace, &[])?;
-            let tenant =
-                ranges.first().and_then(|first| counter.authorizer.tenant_of(first.range, &who));
-            let tenant_permit = counter.jobs.scan(tenant.as_deref())?;
-            let permit = counter.permits.clone().try_acquire_owned();
-            let permit = permit.map_err(|_| ApiError::Overloaded {
-                what: format!("this node is already serving {COUNTS_MAX} key counts"),
+            let permit = counter.permits.try_take(count.keyspace.clone());
+            let permit = permit.ok_or_else(|| ApiError::Overloaded {
+                what: format!("this node is already serving {COUNTS_MAX} counts of the keyspace"),
                 retry_after: RETRY_AFTER,
             })?;
-            let totals =
-                run_in_task(until_error(count.clone().totals(ranges)), (permit, tenant_permit));
+            let account = counter.admission.account(&count.keyspace);
+            let totals = run_in_task(account, until_error(count.clone().totals(ranges)), permit);
             let allowed =
                 totals.map(move |totals| counter.allow(&who, &count.keyspace).and(totals));
             Ok::<_, ApiError>(until_error(allowed))
@@ -125,21 +123,22 @@ impl KeyCounter {
     }
 }
 
-/// Drives `totals` in a task that holds `permit`, and streams the newest of them. Dropping the
-/// stream ends the task.
+/// Drives `totals` in a task of `account` that holds `permit`, and streams the newest of them.
+/// Dropping the stream ends the task.
 fn run_in_task(
+    account: Account,
     totals: impl Stream<Item = Totals> + Send + 'static,
     permit: impl Send + 'static,
 ) -> impl Stream<Item = Totals> {
     let (sender, receiver) = watch::channel(Ok(v1::CountKeysResponse::default()));
-    spawn(contain(Box::pin(async move {
+    spawn(account.schedule(contain(Box::pin(async move {
         let _held_until_the_end = permit;
         let counted = totals.for_each(|totals| {
             sender.send_modify(|known| *known = totals);
             ready(())
         });
         select(pin!(sender.closed()), pin!(counted)).await;
-    })));
+    }))));
     stream::unfold(receiver, async |mut receiver| {
         receiver.changed().await.ok()?;
         let totals = receiver.borrow_and_update().clone();

@@ -61,11 +61,6 @@ impl AdminService {
         call: &CallContext,
         with_differences: bool,
     ) -> ApiStream<MapUpdate> {
-        // Limits the map streams of each tenant (an etcd keyspace with its own CA).
-        let job_permit = match self.jobs.map_stream(call.identity.tenant()) {
-            Ok(job_permit) => job_permit,
-            Err(error) => return stream::iter([Err(error)]).boxed(),
-        };
         // The subscription yields the whole map and then its changes. It restarts when the roles
         // change, since the caller may then see other keyspaces.
         let sources =
@@ -84,7 +79,6 @@ impl AdminService {
         let who = call.identity.clone();
         let mut is_partial = false;
         let maps = updates.map(move |MapUpdate { mut map, is_difference }| {
-            let _held_until_the_end = &job_permit;
             if is_difference {
                 // A partial map also hides the ranges of keyspaces that are still being created.
                 Arc::make_mut(&mut map).is_partial = is_partial;
@@ -228,10 +222,10 @@ impl AdminService {
             return Err(ApiError::NotHere(text));
         };
         self.authorizer.allow_role(&replica, &call.identity, RequiredRole::Administrator)?;
-        let job_permit =
-            self.jobs.scan(self.authorizer.tenant_of(range, &call.identity).as_deref())?;
+        if let Some(keyspace) = self.topology.keyspace_of_range(range) {
+            self.admission.account(&keyspace).enter();
+        }
         let hash = move |reader: &holdfast_kv::Reader| {
-            let _held_until_the_end = &job_permit;
             let before = reader.point().index;
             let hash = reader.state_hash()?;
             Ok((reader.point().index == before).then_some((before.0, hash)))

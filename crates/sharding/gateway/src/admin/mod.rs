@@ -19,18 +19,15 @@ use crate::disk::DiskReader;
 use crate::local::HotKeyCounter;
 use crate::meter::Meter;
 use crate::permissions::Authorizer;
-use crate::tenant_jobs::TenantJobs;
 use crate::topology::Topology;
 use crate::types::{ApiError, CallContext, ClusterAdmin, Observer};
 
 pub(crate) use changes::Scope;
-pub(crate) use counting::{COUNTS_MAX, KeyCounter};
+pub(crate) use counting::{CountPermits, KeyCounter};
 pub(crate) use users::steps_of;
 
 /// Serves administration and the status of the cluster.
 pub(crate) struct AdminService {
-    /// Limits the long-running jobs of each tenant (an etcd keyspace with its own CA).
-    pub jobs: Arc<TenantJobs>,
     /// Checks that a keyspace exists, and that the caller may use it.
     pub admission: Arc<Admission>,
     /// This node and its view of the cluster.

@@ -22,7 +22,6 @@ use crate::disk::{DiskReader, ReadKind};
 use crate::permissions::Authorizer;
 use crate::query::{Query, QueryResult};
 use crate::router::Router;
-use crate::tenant_jobs::TenantJobs;
 use crate::topology::{Topology, not_hosted};
 use crate::types::{
     ApiError, ApiResponse, CallContext, EtcdRead, Header, KeyspaceStatus, RequiredRole,
@@ -34,8 +33,6 @@ const DEFRAGMENT_POLL: Duration = Duration::from_millis(20);
 
 /// Serves the requests that only etcd keyspaces have.
 pub(crate) struct EtcdService {
-    /// Limits the long-running jobs of each tenant (an etcd keyspace with its own CA).
-    pub jobs: Arc<TenantJobs>,
     /// Checks that a caller may use a keyspace, and has a role there.
     pub admission: Arc<Admission>,
     /// Sends a request to a replica that can serve it, and retries.
@@ -115,12 +112,7 @@ impl EtcdService {
         let range = self.topology.resolve(self.topology.etcd_range(keyspace)?)?.range;
         let replica = self.topology.local.replica(range).ok_or_else(|| not_hosted(range))?;
         self.authorizer.allow_role(&replica, &call.identity, RequiredRole::Administrator)?;
-        // The hash reads the whole range, so it counts as a long-running job of the tenant.
-        let permit = self.jobs.scan(self.authorizer.tenant_of(range, &call.identity).as_deref())?;
-        let hash = move |reader: &kv::Reader| {
-            let _held_until_the_end = &permit;
-            reader.history_hash(revision)
-        };
+        let hash = move |reader: &kv::Reader| reader.history_hash(revision);
         let value =
             self.disk.read_disk(ReadKind::FullScan, call.deadline, replica.reader(), hash).await?;
         Ok(ApiResponse { header: self.own_header(&replica), value })

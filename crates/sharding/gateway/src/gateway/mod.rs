@@ -36,7 +36,7 @@ use holdfast_wire::peer::v1::{
 use tokio::sync::Semaphore;
 use tonic::codegen::http::HeaderMap;
 
-use crate::admin::{AdminService, COUNTS_MAX, KeyCounter};
+use crate::admin::{AdminService, CountPermits, KeyCounter};
 use crate::admission::Admission;
 use crate::arrivals::ReceiveBudget;
 use crate::audit::Steps;
@@ -57,7 +57,6 @@ use crate::parts::GatewayParts;
 use crate::permissions::Authorizer;
 use crate::roles::Roles;
 use crate::router::Router;
-use crate::tenant_jobs::TenantJobs;
 use crate::timing::{
     Outcome, RequestName, RequestStart, RequestTimer, forwarded_trace_id, trace_id_in,
 };
@@ -103,11 +102,9 @@ pub(crate) struct Shared {
     /// The event streams that watches with the same keyspace, keys and options share.
     sharing: Arc<SharedWatches>,
     /// One permit for each count of keys in progress.
-    counts: Arc<Semaphore>,
+    counts: Arc<CountPermits>,
     /// One permit for each backup page that is being read.
     pages: Arc<Semaphore>,
-    /// Limits the long-running jobs of each tenant (an etcd keyspace with its own CA).
-    jobs: Arc<TenantJobs>,
 }
 
 /// The router and all that uses it. [`Gateway::for_one_thread`] builds another set.
@@ -390,6 +387,10 @@ impl ForwardHandler for Gateway {
         self.known_status()
     }
 
+    fn rate_demands(&self) -> Vec<holdfast_wire::peer::v1::RateDemand> {
+        self.services.router.rates().demands()
+    }
+
     fn forward(&self, request: ForwardRequest) -> BoxFuture<'static, ForwardResponse> {
         let name = RequestName::Internal(match request.work {
             _ if request.coordinate => "forwarded transaction",
@@ -454,8 +455,7 @@ impl Shared {
             conflicts: Arc::default(),
             blocked: BlockedTransactions::default(),
             sharing: Arc::default(),
-            counts: Arc::new(Semaphore::new(COUNTS_MAX)),
-            jobs: Arc::default(),
+            counts: Arc::default(),
             pages: Arc::new(Semaphore::new(PAGES_MAX)),
             topology,
             disk,
@@ -479,7 +479,6 @@ impl Shared {
 
     fn key_counter(&self, admission: &Arc<Admission>, router: &Arc<Router>) -> KeyCounter {
         KeyCounter {
-            jobs: self.jobs.clone(),
             admission: admission.clone(),
             router: router.clone(),
             topology: self.topology.clone(),
@@ -559,7 +558,6 @@ impl Services {
             entropy: parts.entropy.clone(),
         };
         let etcd = EtcdService {
-            jobs: shared.jobs.clone(),
             admission: admission.clone(),
             router: router.clone(),
             topology: shared.topology.clone(),
@@ -568,7 +566,6 @@ impl Services {
             disk: shared.disk.clone(),
         };
         let admin = Arc::new(AdminService {
-            jobs: shared.jobs.clone(),
             admission: admission.clone(),
             topology: shared.topology.clone(),
             authorizer: shared.authorizer.clone(),

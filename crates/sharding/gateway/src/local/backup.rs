@@ -56,7 +56,10 @@ impl Executor {
         // can still read, under the keyspace's rate limit (`budget`). `Everything` includes the
         // versions that only kept marks retain.
         let budget = self.rates.budget(range, who).filter(|_| access == PageAccess::History);
-        let _admitted = budget.as_ref().map(|budget| self.rates.admit_page(budget)).transpose()?;
+        let _admitted = match &budget {
+            Some(budget) => Some(self.rates.admit_page(budget, deadline).await?),
+            None => None,
+        };
         // Backups get a smaller share of their rate while the node's writes are slow.
         let percent = self.topology.local.background_percent();
         let request = kv::BackupRequest {

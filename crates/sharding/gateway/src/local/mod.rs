@@ -1,7 +1,7 @@
 //! Executes reads and commands on a replica of this node: the last step of every request, local or
 //! forwarded.
 //!
-//! Each operation is authorized, checked against the rate limit of its keyspace, executed and
+//! Each operation is authorized, paced by the rate limit of its keyspace, executed and
 //! counted. Nothing here can reach another node, so a forwarded operation is never forwarded again.
 //!
 //! A *range* is one shard of a keyspace, and a *command* is a write that is proposed to its Raft
@@ -33,13 +33,13 @@ use crate::topology::Topology;
 use crate::types::{ApiError, Observer};
 use backup_throttle::BackupThrottle;
 use bulk::BulkQueue;
-use rates::RateLimiter;
 use read_batching::{BatchResult, ReadBatcher};
 
 pub(crate) use epochs::compare_epochs;
 pub(crate) use hot_keys::HotKeyCounter;
 pub(crate) use leadership::{Leadership, leader_lost};
 pub(crate) use lock_wait::step_deadline;
+pub(crate) use rates::RateLimiter;
 
 /// Maximum number of attempts to authorize a request while the keyspace's users keep changing.
 const AUTHORIZATIONS_MAX: usize = 3;
@@ -52,7 +52,7 @@ pub(crate) struct Executor {
     authorizer: Arc<Authorizer>,
     /// Runs reads on the threads that may wait for the disk.
     disk: Arc<DiskReader>,
-    rates: Arc<RateLimiter>,
+    pub rates: Arc<RateLimiter>,
     /// Throttles the reads of backups.
     throttle: Arc<BackupThrottle>,
     /// Queues the etcd transactions that exceed the default limit on deleted keys.

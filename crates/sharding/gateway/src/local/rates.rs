@@ -1,160 +1,137 @@
-//! Enforces the rate limits of keyspaces, in operations and bytes per second.
+//! Applies the rate limits of keyspaces to the operations that this node serves.
 //!
-//! The size of a response is known only after the operation has run. So an operation is *admitted*
-//! unless the keyspace's *budget* (a token bucket) is used up, and is *charged* afterwards. For
-//! example, a large scan is admitted, returns more bytes than the budget has, and leaves a debt.
-//! Later requests are rejected until that is paid off. The budgets are in `access` (`rates.rs`).
+//! An operation waits until its keyspace's *budget* *admits* it, and pays for its request then. Its
+//! response is *charged* afterwards. The budgets are in `access` (`rates`).
 //!
 //! A *command* is a write, and a *query* is a read. A query with `ReadSpec::passed_rate_limit`
-//! continues a request that has already passed the limit, so it is charged but not rejected. A
-//! *range* is a shard of a keyspace. A *session* is the state with which a range deduplicates a
-//! client's retries.
+//! continues a request that was already admitted, so it is charged but does not wait. A *range* is
+//! a shard of a keyspace. A *session* is the state with which a range deduplicates a client's
+//! retries.
 //!
 //! Invariants:
 //! * Deletions, releases of locks, renewals of locks and leases, and session operations are
-//!   *exempt*: never rejected. They are charged, but never more than what is left.
+//!   *exempt*: they never wait. They are charged, but never more than what is left.
 //! * Keys and values in a response are always charged in full. An exempt operation that turns out
 //!   to have only read, such as a delete whose condition failed, is subject to the limit after all.
+//! * A transaction across ranges waits once, at its coordinator, before it locks any key. Its
+//!   *shares*, the commands for single ranges, do not wait.
 //! * If no keyspace has a rate, an operation costs a comparison of two numbers.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use holdfast_env::Clock;
 use holdfast_kv as kv;
-use holdfast_model::RangeId;
 use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
+use holdfast_model::{KeyspaceId, RangeId};
 use holdfast_replica::adds_data;
 use holdfast_runtime::Deadline;
+use holdfast_runtime::account::{Accounts, Resource};
 use holdfast_runtime::stages::{self, Stage};
+use holdfast_wire::peer::v1::RateDemand;
 use prost::Message;
-use tokio::sync::SemaphorePermit;
 
 use crate::auth::Identity;
 use crate::charges::{
     bytes_of_entries, bytes_of_etcd_results, bytes_of_outcome, is_read, was_read,
 };
+use crate::disk::ReadKind;
+use crate::forward::ForwardSender;
 use crate::parts::GatewayParts;
 use crate::query::{ItemResult, Query, QueryResult, ReadSpec};
-use crate::rates::{Admitted, Budget, RateExceeded, RateLimits};
+use crate::rates::{Admitted, Budget, OperationKind, RateEnvironment, RateExceeded, RateLimits};
 use crate::topology::Topology;
-use crate::types::{ApiError, Observer};
-
-/// An etcd range read with at most this `limit` is admitted like reads of single keys. Larger ones
-/// are *lists*. A list waits until the keyspace's earlier lists are charged, so that many cannot be
-/// admitted on the same budget.
-const FEW_KEYS_MAX: i64 = 8;
+use crate::types::{ApiError, ApiResponse, Observer};
 
 /// Applies the rates of keyspaces to the operations that this node serves.
-pub(super) struct RateLimiter {
+pub(crate) struct RateLimiter {
     budgets: RateLimits,
     topology: Arc<Topology>,
     observer: Arc<dyn Observer>,
+    accounts: Accounts,
+}
+
+struct ThisNode {
     clock: Arc<dyn Clock>,
+    peers: Arc<dyn ForwardSender>,
+}
+
+impl RateEnvironment for ThisNode {
+    fn now(&self) -> Duration {
+        self.clock.monotonic()
+    }
+
+    fn peer_demands(&self, keyspace: KeyspaceId) -> Vec<RateDemand> {
+        self.peers.rate_demands(keyspace)
+    }
 }
 
 impl RateLimiter {
     pub(super) fn new(parts: &GatewayParts, topology: Arc<Topology>) -> Self {
-        let (observer, clock) = (parts.observer.clone(), parts.clock.clone());
-        Self { budgets: RateLimits::default(), topology, observer, clock }
+        let node = ThisNode { clock: parts.clock.clone(), peers: parts.forward.clone() };
+        Self {
+            budgets: RateLimits::new(Arc::new(node)),
+            topology,
+            observer: parts.observer.clone(),
+            accounts: parts.accounts.clone(),
+        }
     }
 
     /// Returns the budget to which operations of `who` on `range` are charged; `None` if its
     /// keyspace has no rate.
-    pub(super) fn budget(&self, range: RangeId, who: &Identity) -> Option<Arc<Budget>> {
+    pub(crate) fn budget(&self, range: RangeId, who: &Identity) -> Option<Arc<Budget>> {
         if self.budgets.are_unlimited(self.topology.map.revision()) || who.is_system() {
             return None;
         }
         self.budgets.of(&self.topology.map.peek(), range)
     }
 
-    /// Admits an operation of at least `amounts` (operations, bytes), unless its keyspace has used
-    /// up its rate.
-    ///
-    /// # Errors
-    /// [`ApiError::Overloaded`].
-    fn admit(&self, budget: &Arc<Budget>, amounts: [u64; 2]) -> Result<Admitted, ApiError> {
-        let admitted =
-            budget.admit(self.clock.monotonic(), amounts, |ranges| self.count_leaders(ranges));
-        admitted.map_err(|RateExceeded { unit, per_second, wait }| {
-            let keyspace = budget.keyspace();
-            self.observer.limited(keyspace, unit);
-            let what =
-                format!("keyspace {keyspace:?} is limited to {per_second} {unit} per second");
-            ApiError::Overloaded { what, retry_after: wait }
-        })
+    /// Returns this node's demands, for the other nodes.
+    pub(crate) fn demands(&self) -> Vec<RateDemand> {
+        self.budgets.demands()
     }
 
-    /// Rejects `command` if it adds or reads data and its keyspace has used up its rate. Keep the
-    /// result while the command is in flight.
+    /// Waits until `command` is admitted, unless it is exempt. Keep the result until it is charged.
     ///
     /// # Errors
     /// [`ApiError::Overloaded`].
-    pub(super) fn admit_command(
+    pub(super) async fn admit_command(
         &self,
-        budget: Option<&Arc<Budget>>,
+        budget: &Arc<Budget>,
         command: &kv::Command,
-    ) -> Result<Option<Admitted>, ApiError> {
-        let budget = budget.filter(|_| is_refusable(command));
-        budget.map(|budget| self.admit(budget, amounts_of(command))).transpose()
-    }
-
-    /// Does the same for `query`, whose bytes are not known yet.
-    ///
-    /// # Errors
-    /// [`ApiError::Overloaded`].
-    pub(super) fn admit_query(
-        &self,
-        budget: Option<&Arc<Budget>>,
-        spec: &ReadSpec,
-        query: &Query,
-    ) -> Result<Option<Admitted>, ApiError> {
-        let budget = budget.filter(|_| !spec.passed_rate_limit && !query.is_about_users());
-        budget.map(|budget| self.admit(budget, [operations_of(query), 0])).transpose()
-    }
-
-    /// Waits until the keyspace's earlier lists (reads of many keys) are charged, and admits this
-    /// one again. Keep the result until it is charged too.
-    ///
-    /// # Errors
-    /// [`ApiError::Overloaded`], [`ApiError::Deadline`].
-    pub(super) async fn admit_list<'a>(
-        &self,
-        budget: &'a Arc<Budget>,
-        spec: &ReadSpec,
         deadline: Deadline,
-    ) -> Result<Option<SemaphorePermit<'a>>, ApiError> {
-        let late = |_| ApiError::Deadline("earlier lists of the keyspace took too long".into());
-        // Attributes the time from here on to a stage in the log of slow requests.
-        let _wait = stages::wait(Stage::Admission);
-        let permit = deadline.limit(budget.acquire_list_permit()).await.map_err(late)?;
-        if !spec.passed_rate_limit {
-            self.admit(budget, [0, 0])?;
+    ) -> Result<Option<Admitted>, ApiError> {
+        if is_share(command) {
+            return Ok(None);
         }
-        Ok(permit)
+        if is_exempt(command) {
+            budget.charge_exempt(amounts_of(command));
+            return Ok(None);
+        }
+        self.admit(budget, OperationKind::Write, amounts_of(command), deadline).await.map(Some)
     }
 
-    /// Charges for a command that was executed with these `results`. A delete is admitted beyond
-    /// the rate, but if its condition fails it has only read, and is rejected after all.
-    pub(super) fn charge_command(
+    /// Charges for the `results` of a command. If an exempt command has only read, they are held
+    /// back until it is admitted, or replaced by the rejection.
+    pub(super) async fn charge_command(
         &self,
         budget: &Arc<Budget>,
         command: &kv::Command,
         results: &mut [ItemResult],
+        deadline: Deadline,
     ) {
-        // One range's share of a transaction is limited even if it only deletes or reads, since the
-        // transaction may write elsewhere.
-        let is_share = first_operation(command).and_then(kv::Operation::share).is_some();
-        let is_refusable = is_share || is_refusable(command);
         let has_read = |result: &ItemResult| result.as_ref().is_ok_and(was_read);
-        if !is_refusable
-            && results.iter().any(has_read)
-            && let Err(refusal) = self.admit(budget, [0, 0])
-        {
-            for result in results.iter_mut().filter(|result| has_read(result)) {
-                *result = Err(refusal.clone());
+        let mut _admitted = None;
+        if results.iter().any(has_read) && !is_share(command) && is_exempt(command) {
+            match self.admit(budget, OperationKind::Write, [0, 0], deadline).await {
+                Ok(admitted) => _admitted = Some(admitted),
+                Err(refusal) => {
+                    for result in results.iter_mut().filter(|result| has_read(result)) {
+                        *result = Err(refusal.clone());
+                    }
+                }
             }
         }
-        self.charge(budget, amounts_of(command), is_refusable);
         let mut returned: u64 =
             results.iter().flatten().map(|one| bytes_of_outcome(one) as u64).sum();
         if let (Some(kv::Operation::Decide(decide)), [Ok(kv::Outcome::Txn(ran))]) =
@@ -165,48 +142,118 @@ impl RateLimiter {
             let steps = decide.votes.iter().flat_map(|vote| &vote.dry_run(ran.succeeded).steps);
             returned += steps.map(|step| step.bytes).sum::<u64>();
         }
-        if returned > 0 {
-            self.charge(budget, [0, returned], true);
+        budget.charge_response(OperationKind::Write, returned);
+        let [operations, bytes] = amounts_of(command);
+        self.observer.served(budget.keyspace(), operations, bytes + returned);
+    }
+
+    /// Runs a transaction across ranges once it is admitted.
+    ///
+    /// # Errors
+    /// [`ApiError::Overloaded`] if it has changed nothing, and those of `run`.
+    pub(crate) async fn pace_transaction(
+        &self,
+        budget: &Arc<Budget>,
+        txn: &kv::command::Txn,
+        deadline: Deadline,
+        run: impl Future<Output = Result<ApiResponse<kv::Outcome>, ApiError>>,
+    ) -> Result<ApiResponse<kv::Outcome>, ApiError> {
+        let admitted =
+            self.admit_command(budget, &kv::Command::single(txn.clone()), deadline).await?;
+        let response = run.await?;
+        if admitted.is_none() && was_read(&response.value) {
+            self.admit(budget, OperationKind::Write, [0, 0], deadline).await?;
         }
+        Ok(response)
     }
 
-    /// Charges for a query that was served.
-    pub(super) fn charge_query(&self, budget: &Budget, query: &Query, reply: &QueryResult) {
-        self.charge(budget, [operations_of(query), bytes_of(reply) as u64], true);
-    }
-
-    /// Charges for an etcd read that gave up after `bytes`, and will be read again in parts. Others
-    /// would be admitted until the first of those is charged.
-    pub(super) fn charge_attempt(&self, budget: &Budget, bytes: u64) {
-        budget
-            .charge(self.clock.monotonic(), [0, bytes], true, |ranges| self.count_leaders(ranges));
-    }
-
-    /// Admits a page of history that a client reads.
+    /// Like [`RateLimiter::admit_command`], for a query.
     ///
     /// # Errors
     /// [`ApiError::Overloaded`].
-    pub(super) fn admit_page(&self, budget: &Arc<Budget>) -> Result<Admitted, ApiError> {
-        self.admit(budget, [1, 0])
+    pub(super) async fn admit_query(
+        &self,
+        budget: &Arc<Budget>,
+        spec: &ReadSpec,
+        query: &Query,
+        deadline: Deadline,
+    ) -> Result<Option<Admitted>, ApiError> {
+        let amounts = [operations_of(query), 0];
+        if query.is_about_users() {
+            budget.charge_exempt(amounts);
+            return Ok(None);
+        }
+        if spec.passed_rate_limit {
+            budget.charge(amounts);
+            return Ok(None);
+        }
+        self.admit(budget, kind_of(query), amounts, deadline).await.map(Some)
+    }
+
+    /// Charges for the reply to a query.
+    pub(super) fn charge_query(
+        &self,
+        budget: &Budget,
+        spec: &ReadSpec,
+        query: &Query,
+        reply: &QueryResult,
+    ) {
+        match (query, reply) {
+            // It will be read again in parts. Others would be admitted until the first of those is
+            // charged.
+            (Query::Etcd(_), QueryResult::Etcd(Err(kv::Refusal::ResultTooLarge { limit })))
+                if !spec.passed_rate_limit =>
+            {
+                budget.charge_response(OperationKind::Scan, *limit);
+            }
+            (_, QueryResult::Etcd(Err(_))) => {}
+            _ => {
+                let bytes = bytes_of(reply) as u64;
+                budget.charge_response(kind_of(query), bytes);
+                self.observer.served(budget.keyspace(), operations_of(query), bytes);
+            }
+        }
+    }
+
+    /// Waits until a page of history that a client reads is admitted.
+    ///
+    /// # Errors
+    /// [`ApiError::Overloaded`].
+    pub(super) async fn admit_page(
+        &self,
+        budget: &Arc<Budget>,
+        deadline: Deadline,
+    ) -> Result<Admitted, ApiError> {
+        self.admit(budget, OperationKind::Scan, [1, 0], deadline).await
     }
 
     /// Charges for such a page.
     pub(super) fn charge_page(&self, budget: &Budget, bytes: usize) {
-        self.charge(budget, [1, bytes as u64], true);
+        budget.charge_response(OperationKind::Scan, bytes as u64);
+        self.observer.served(budget.keyspace(), 1, bytes as u64);
     }
 
-    fn charge(&self, budget: &Budget, amounts: [u64; 2], refusable: bool) {
-        budget.charge(self.clock.monotonic(), amounts, refusable, |ranges| {
-            self.count_leaders(ranges)
-        });
-        let [operations, bytes] = amounts;
-        self.observer.served(budget.keyspace(), operations, bytes);
-    }
-
-    /// Returns how many of these ranges this node leads.
-    fn count_leaders(&self, ranges: &[RangeId]) -> u64 {
-        let replicas = ranges.iter().filter_map(|range| self.topology.local.replica(*range));
-        replicas.filter(|replica| replica.is_leader()).count() as u64
+    async fn admit(
+        &self,
+        budget: &Arc<Budget>,
+        kind: OperationKind,
+        amounts: [u64; 2],
+        deadline: Deadline,
+    ) -> Result<Admitted, ApiError> {
+        if let Some(admitted) = budget.try_admit(kind, amounts) {
+            return Ok(admitted);
+        }
+        let keyspace = budget.keyspace();
+        let _waiting = self.accounts.of(keyspace).waiting_for(Resource::Rate);
+        // Attributes the time from here on to a stage in the log of slow requests.
+        let _wait = stages::wait(Stage::Admission);
+        let admitted = Box::pin(budget.admit(kind, amounts, deadline)).await;
+        admitted.map_err(|RateExceeded { unit, per_second, wait }| {
+            self.observer.limited(keyspace, unit);
+            let what =
+                format!("keyspace {keyspace:?} is limited to {per_second} {unit} per second");
+            ApiError::Overloaded { what, retry_after: wait }
+        })
     }
 }
 
@@ -230,16 +277,12 @@ fn first_operation(command: &kv::Command) -> Option<&kv::Operation> {
     command.items.first()?.operation.as_ref()
 }
 
-/// Whether a query may return many keys for the etcd API. Unlike a scan, it need not have pages.
-pub(super) fn is_list(query: &Query) -> bool {
-    let Query::Etcd(txn) = query else { return false };
-    txn.success.iter().chain(&txn.failure).any(|step| match &step.operation {
-        Some(kv::command::EtcdOperation::Range(range)) => {
-            let is_few = range.count_only || (1..=FEW_KEYS_MAX).contains(&range.limit);
-            !range.range_end.is_empty() && !is_few
-        }
-        _ => false,
-    })
+fn is_share(command: &kv::Command) -> bool {
+    first_operation(command).and_then(kv::Operation::share).is_some()
+}
+
+fn kind_of(query: &Query) -> OperationKind {
+    if query.read_kind() == ReadKind::Lookup { OperationKind::Lookup } else { OperationKind::Scan }
 }
 
 /// Returns the operations that a query counts as.
@@ -272,10 +315,10 @@ fn bytes_of(reply: &QueryResult) -> usize {
     }
 }
 
-/// Whether a command is refused while its keyspace has used up its rate.
-fn is_refusable(command: &kv::Command) -> bool {
-    adds_data(command)
-        || command.items.iter().filter_map(|item| item.operation.as_ref()).any(is_read)
+/// Whether a command neither adds nor reads data.
+fn is_exempt(command: &kv::Command) -> bool {
+    !adds_data(command)
+        && !command.items.iter().filter_map(|item| item.operation.as_ref()).any(is_read)
 }
 
 #[cfg(test)]
@@ -284,24 +327,15 @@ mod tests {
 
     use super::*;
 
-    fn reads(steps: usize, limit: i64, count_only: bool) -> EtcdTxn {
-        let range = EtcdRange { range_end: "z".into(), limit, count_only, ..EtcdRange::default() };
+    fn reads(steps: usize) -> EtcdTxn {
+        let range = EtcdRange { range_end: "z".into(), ..EtcdRange::default() };
         EtcdTxn { success: vec![EtcdOperation::Range(range).into(); steps], ..EtcdTxn::default() }
-    }
-
-    #[test]
-    fn counts_and_reads_of_few_keys_do_not_wait_for_lists() {
-        let waits = |(limit, count_only)| is_list(&Query::Etcd(reads(1, limit, count_only)));
-        assert_eq!(
-            [(0, false), (500, false), (1, false), (0, true)].map(waits),
-            [true, true, false, false]
-        );
     }
 
     #[test]
     fn a_raised_limit_of_operations_does_not_multiply_the_rate() {
         for (steps, operations) in [(0, 1), (128, 1), (129, 2), (10_240, 80)] {
-            let txn = reads(steps, 0, false);
+            let txn = reads(steps);
             assert_eq!(amounts_of(&kv::Command::batch([txn.clone().into()]))[0], operations);
             assert_eq!(operations_of(&Query::Etcd(txn)), operations);
         }

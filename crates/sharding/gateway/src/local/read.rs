@@ -2,17 +2,17 @@
 //!
 //! Take a linearizable get of `alice`. Its `Query` has the key, and its `ReadSpec` the required
 //! freshness and perhaps the expected *epoch*, the range's split counter. The `Executor`:
-//! 1. Admits it under the rate limit (`budget`) of its keyspace.
-//! 2. Waits until the replica has applied all that the leader had committed (the *confirmation*).
-//! 3. Checks the epoch, the permissions, and that the range is not *suspended*
+//! 1. Waits until the replica has applied all that the leader had committed (the *confirmation*).
+//! 2. Checks the epoch, the permissions, and that the range is not *suspended*
 //!    (`check_not_suspended`): a range rejects clients while data is imported into it. At the end
 //!    of an import from etcd (`cutover`), the read first waits for the suspension to end.
+//! 3. Waits for the rate limit (`budget`) of its keyspace. This comes late, so that only permitted
+//!    reads use the limit, and so that a response is charged soon after its admission.
 //! 4. Waits while a transaction across ranges has a lock (*claim*) on `alice`.
 //! 5. Reads at one *point*, a revision and a time: from the cache, or else on a disk thread.
-//! 6. Repeats the checks of epoch and suspension, and charges the response to the budget.
+//! 6. Charges the response to the budget, and repeats the checks of epoch and suspension.
 //!
-//! A *list* is an etcd read of many keys. Concurrent scans are limited per *tenant*, an etcd
-//! keyspace with its own CA. `stages` times slow requests.
+//! `stages` times slow requests.
 
 use std::time::Duration;
 
@@ -28,7 +28,6 @@ use holdfast_runtime::stages;
 
 use super::claims::respects_claims;
 use super::epochs::{await_epoch, check_epoch};
-use super::rates::is_list;
 use super::{AUTHORIZATIONS_MAX, Executor, claim_timeout, cutover, no_leader, stopped};
 use crate::auth::Identity;
 use crate::disk::{ReadKind, engine_error};
@@ -51,9 +50,7 @@ const RESTARTS_MAX: usize = 64;
 
 impl Executor {
     /// Serves `query` of the caller `who` from `replica`. If `abort` completes while the read waits
-    /// for the leader or for entries, the read fails with that error. Under a limit on bytes, a
-    /// list first waits until earlier lists are charged. An etcd read that stops as too large is
-    /// charged too, unless its request was admitted earlier (`passed_rate_limit`).
+    /// for the leader or for entries, the read fails with that error.
     pub(crate) async fn query(
         &self,
         replica: &Replica,
@@ -73,8 +70,6 @@ impl Executor {
             min_point: spec.min.map(|point| (point.revision, point.clock_ms)),
             deadline,
         };
-        let budget = self.rates.budget(replica.options().range, who);
-        let _admitted = self.rates.admit_query(budget.as_ref(), spec, query)?;
         if spec.epoch.0 != 0 && spec.level == ReadLevel::Follower {
             // At the other levels, the confirmation waits for every committed split.
             await_epoch(replica, spec.epoch, deadline).await;
@@ -95,10 +90,6 @@ impl Executor {
         let header = Header { term: view.term, epoch, ..self.topology.header_of(replica) };
         let bound = view.staleness.filter(|_| spec.level == ReadLevel::Follower);
         let staleness = bound.map(|it| Staleness { bound: it.bound, clock_based: it.clock_based });
-        let _slot = match budget.as_ref().filter(|budget| budget.limits_bytes() && is_list(query)) {
-            Some(budget) => Box::pin(self.rates.admit_list(budget, spec, deadline)).await?,
-            None => None,
-        };
         let result = self.serve_authorized(replica, who, spec, query, deadline).await;
         // After a split, the engine may have dropped keys of the upper half during the read.
         check_epoch(replica, epoch)?;
@@ -107,20 +98,11 @@ impl Executor {
         check_not_suspended(replica, query)?;
         let (point, mut reply) = result;
         if let QueryResult::Etcd(Err(refusal)) = &reply {
-            if let (Some(budget), kv::Refusal::ResultTooLarge { limit }) = (&budget, refusal)
-                && !spec.passed_rate_limit
-                && matches!(query, Query::Etcd(_))
-            {
-                self.rates.charge_attempt(budget, *limit);
-            }
             return Err(refused(refusal));
         }
         let now_ms = replica.range_time_ms();
         adjust_expiries(&mut reply, point, now_ms);
         self.hot_keys.count_query(range, who, spec.level, query, &reply);
-        if let Some(budget) = &budget {
-            self.rates.charge_query(budget, query, &reply);
-        }
         let header = Header { revision: point.revision, clock_ms: point.clock_ms, ..header };
         Ok(ReadResponse { header, now_ms, staleness, reply })
     }
@@ -138,9 +120,19 @@ impl Executor {
             return self.serve_after_claims(replica, spec, query, deadline).await;
         }
         let (range, reader) = (replica.options().range, replica.reader());
+        let budget = self.rates.budget(range, who);
         for _ in 0..AUTHORIZATIONS_MAX {
             let auth = reader.auth().map_err(engine_error)?;
             self.authorizer.allow_query(range, reader, &auth, who, query, deadline).await?;
+            let admitted = match &budget {
+                // Boxed, so that the state of a get without a rate limit stays small.
+                Some(it) => Box::pin(self.rates.admit_query(it, spec, query, deadline)).await?,
+                None => None,
+            };
+            if admitted.as_ref().is_some_and(|admitted| admitted.has_waited) {
+                // The caller may have lost its permission meanwhile.
+                self.authorizer.allow_query(range, reader, &auth, who, query, deadline).await?;
+            }
             let result = match query {
                 Query::Role(_) => (reader.point(), QueryResult::Role),
                 Query::Authenticate { name, password, address } => {
@@ -151,6 +143,9 @@ impl Executor {
                 }
                 query => self.serve_after_claims(replica, spec, query, deadline).await?,
             };
+            if let Some(budget) = &budget {
+                self.rates.charge_query(budget, spec, query, &result.1);
+            }
             let now = reader.auth().map_err(engine_error)?;
             if !is_outdated(&auth, &now) {
                 self.authorizer.allow_reply(range, &auth, who, &result.1)?;

@@ -6,7 +6,8 @@
 //! 1. A command of a backup or restore (a *fill*) takes a separate path.
 //! 2. A *suspended* range, such as one that is being restored, rejects clients before their
 //!    commands reach the log.
-//! 3. The command is authorized, and checked against its keyspace's rate limit.
+//! 3. The command is authorized, and waits for its keyspace's rate limit. After a wait, it is
+//!    authorized again.
 //! 4. It is proposed. If a transaction across ranges has locked (*claimed*) one of its keys, it
 //!    waits for that transaction, and is authorized again.
 //! 5. If the keyspace's users changed between steps 3 and 4, the state machine refuses it as
@@ -69,15 +70,25 @@ impl Executor {
         let mut authorizations = 0;
         // The keyspace's rate limit, if one applies to this caller.
         let budget = self.rates.budget(replica.options().range, who);
+        let mut _reservation = None;
         loop {
             self.authorizer.allow_command(replica, who, command, deadline).await?;
-            let _admitted = self.rates.admit_command(budget.as_ref(), command)?;
+            if let (Some(budget), 0) = (&budget, authorizations) {
+                // Boxed, so that the state of a put without a rate limit stays small.
+                let admitted =
+                    Box::pin(self.rates.admit_command(budget, command, deadline)).await?;
+                if admitted.as_ref().is_some_and(|admitted| admitted.has_waited) {
+                    self.authorizer.allow_command(replica, who, command, deadline).await?;
+                }
+                _reservation = admitted;
+            }
             authorizations += 1;
             let mut proposed = self.propose_or_renew(replica, who, command, deadline).await?;
             if authorizations >= AUTHORIZATIONS_MAX || !proposed.is_outdated() {
                 self.hot_keys.count_command(replica.options().range, who, command, &proposed.items);
                 if let Some(budget) = &budget {
-                    self.rates.charge_command(budget, command, &mut proposed.items);
+                    let results = &mut proposed.items;
+                    Box::pin(self.rates.charge_command(budget, command, results, deadline)).await;
                 }
                 return Ok(proposed);
             }

@@ -379,17 +379,6 @@ impl Authorizer {
         who.tenant().is_some() || who.token().is_none() && !tenants.is_empty() && is_of_tenant()
     }
 
-    /// Returns the tenant whose shares of a node `who` uses in `range`. A tenant's client may have
-    /// a password of its keyspace instead of a certificate.
-    pub(crate) fn tenant_of(&self, range: RangeId, who: &Identity) -> Option<String> {
-        let tenants = self.roles.tenants();
-        let is_of_cluster = who.tenant().is_none() && !who.name().is_empty();
-        if is_of_cluster || tenants.is_empty() {
-            return None;
-        }
-        self.topology.keyspace_of_range(range).filter(|name| tenants.has(name))
-    }
-
     /// Returns the caller as the rules of the cluster judge it; `None` if there are none.
     fn caller_of_cluster<'a>(
         &self,

@@ -58,7 +58,7 @@ use tokio::sync::Semaphore;
 use crate::auth::Identity;
 use crate::convert;
 use crate::forward::{ForwardError, ForwardSender};
-use crate::local::Executor;
+use crate::local::{Executor, RateLimiter};
 use crate::memory::{ResponseBudget, too_large};
 use crate::parts::GatewayParts;
 use crate::permissions::Authorizer;
@@ -153,6 +153,11 @@ impl Router {
     /// Returns the topology by which requests are routed.
     pub(crate) fn topology(&self) -> &Topology {
         &self.topology
+    }
+
+    /// Returns the rate limits of this node.
+    pub(crate) fn rates(&self) -> &RateLimiter {
+        &self.executor.rates
     }
 
     /// Executes one operation, under the sequence number of `session` if there is one.

@@ -131,13 +131,23 @@ impl TxnService {
             home,
             age_ms: self.queue.age_of(session).unwrap_or_else(|| millis(self.clock.wall())),
         });
-        let decided = self.decide_eventually(&request, due).await;
+        let rates = self.router.rates();
+        let Some(budget) = rates.budget(range, &request.call.identity) else {
+            return self.run(&request, due).await;
+        };
+        let run = Box::pin(self.run(&request, due));
+        rates.pace_transaction(&budget, &request.txn, request.call.deadline, run).await
+    }
+
+    /// Decides a transaction, and builds the response that is `due`.
+    async fn run(self: &Arc<Self>, request: &Arc<TxnRequest>, due: Deadline) -> CoordinatorResult {
+        let decided = self.decide_eventually(request, due).await;
         if matches!(decided, Err(ApiError::NoQuorum(_))) && request.replica.is_leader() {
             // Waits for a quorum: a leader that is cut off would otherwise claim the parts' keys
             // again at once.
-            let _ = self.probe(request.at(home), request.call.deadline).await;
+            let _ = self.probe(request.at(request.home), request.call.deadline).await;
         }
-        self.respond(&request, decided?).await.map_err(|error| ApiError::OutcomeUnknown {
+        self.respond(request, decided?).await.map_err(|error| ApiError::OutcomeUnknown {
             reason: format!("the transaction was decided, but its results are missing: {error}"),
             deadline: error.is_late() || request.call.deadline.has_passed(),
         })

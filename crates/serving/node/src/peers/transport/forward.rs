@@ -18,7 +18,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use holdfast_cluster::versions::READ_STREAMS;
 use holdfast_gateway::{ForwardError, ForwardSender};
-use holdfast_model::{NodeId, RangeId};
+use holdfast_model::{KeyspaceId, NodeId, RangeId};
 use holdfast_replica::PeerError;
 use holdfast_wire::peer::v1 as wire;
 use holdfast_wire::peer::v1::forward_read::Query;
@@ -128,6 +128,17 @@ impl ForwardSender for Transport {
     // Whether `to` is responding, or stopped only a moment ago.
     fn reaches(&self, to: NodeId) -> bool {
         !self.is_away(to)
+    }
+
+    fn rate_demands(&self, keyspace: KeyspaceId) -> Vec<wire::RateDemand> {
+        let nodes = self.inner.nodes.load();
+        let reachable = nodes.values().filter(|node| node.is_reachable.load(Ordering::Acquire));
+        let demands = reachable.filter_map(|node| {
+            let demands = node.rate_demands.lock();
+            let index = demands.binary_search_by_key(&keyspace.0, |it| it.keyspace_id).ok()?;
+            demands.get(index).copied()
+        });
+        demands.collect()
     }
 }
 

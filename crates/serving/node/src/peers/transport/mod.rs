@@ -442,6 +442,7 @@ impl Transport {
             disk_hangs: AtomicBool::default(),
             flushes_fail: AtomicBool::default(),
             reach: Mutex::default(),
+            rate_demands: Mutex::default(),
             ports: Mutex::default(),
             sizes: Mutex::default(),
             map_revision: AtomicU64::default(),

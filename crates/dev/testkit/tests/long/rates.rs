@@ -1,0 +1,44 @@
+//! The rate limit of a keyspace holds for the whole cluster, however its requests are spread.
+
+use std::cell::Cell;
+
+use futures_util::future::join_all;
+use holdfast_client::{Client, KeyspaceLimits, ReadLevel};
+use holdfast_runtime::{Deadline, sleep};
+
+use crate::splits::{SECOND, SIDE, create_side, light, play};
+
+const RATE: u64 = 60;
+
+/// Returns the requests per second that 12 clients get, after the nodes have divided the limit.
+async fn throughput(request: impl AsyncFn()) -> u64 {
+    let served = Cell::new(0);
+    let end = Deadline::after(8 * SECOND);
+    let clients = (0..12).map(async |_| {
+        while end.limit(request()).await.is_ok() {
+            served.set(served.get() + u64::from(end.remaining() < 4 * SECOND));
+        }
+    });
+    join_all(clients).await;
+    served.get() / 4
+}
+
+#[test]
+fn keyspace_gets_its_rate_once_at_all_replicas_and_at_one_range() {
+    play(light(), |stage| {
+        create_side(stage, 4, |admin| {
+            admin.limits(KeyspaceLimits { operations_per_second: RATE, ..<_>::default() })
+        })?;
+        let rates = stage.ask(async |client: Client| {
+            let client = client.keyspace(SIDE);
+            client.put("k", "v").await.unwrap();
+            sleep(SECOND).await;
+            // These reads go to each replica in turn.
+            let anywhere = client.with_read_level(ReadLevel::Follower);
+            let reads = throughput(async || drop(anywhere.get("k").await.unwrap())).await;
+            [reads, throughput(async || drop(client.put("k", "v").await.unwrap())).await]
+        })?;
+        assert!(rates.iter().all(|rate| rate.abs_diff(RATE) <= RATE / 10), "{rates:?}");
+        Ok(())
+    });
+}
