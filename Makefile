@@ -43,7 +43,7 @@ option = $(if $($(name)),--$(shell echo $(name) | tr A-Z_ a-z-) $($(name)))
         conformance bench-etcd bench-plan upgrade-test test-rest test-console test-patroni \
         coverage bench-scale bench-profile bench-lists bench-report dist check-platforms test-s3 \
         test-kubernetes bench-footprint package test-deploy test-clients bench-sdk splits operator \
-        transactions disasters lint-docs release-check size test-all test-crates
+        transactions disasters neighbors lint-docs release-check size test-all test-crates
 
 # `##@` begins a group. `make help` lists the targets with `##`, `make help-all` also those with `###`.
 help help-all:
@@ -204,6 +204,9 @@ lifetimes: ### check that leases expire on time on real processes (GRANTS= SEED=
 
 abuse: ### measure the memory use of overloaded nodes (FOR= SEED=)
 	@$(call campaign,FOR SEED)
+
+neighbors: ### check that greedy keyspaces do not disturb a quiet one (RUNS= SEED=)
+	@$(call campaign,RUNS SEED)
 
 disasters: ### compare random backups, restores and recoveries with a model (RUNS= STEPS= SEED=)
 	@$(call campaign,RUNS STEPS SEED)

@@ -1,5 +1,6 @@
 //! Clusters of real processes.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -39,9 +40,10 @@ pub struct Options {
     is_left_empty: bool,
     is_linked: bool,
     is_on_disk: bool,
-    small_disk: Option<(usize, u64)>,
+    small_disks: BTreeMap<usize, u64>,
     kept: Option<PathBuf>,
     program: Option<PathBuf>,
+    cli_program: Option<PathBuf>,
     splits: Option<Splits>,
     sync_delay: Duration,
 }
@@ -101,7 +103,7 @@ impl Options {
     /// permission to mount one; without it [`Node::small_disk`] returns `None`.
     #[must_use]
     pub fn small_disk(mut self, number: usize, bytes: u64) -> Self {
-        self.small_disk = Some((number, bytes));
+        self.small_disks.insert(number, bytes);
         self
     }
 
@@ -115,6 +117,14 @@ impl Options {
     #[must_use]
     pub fn program(mut self, program: impl Into<PathBuf>) -> Self {
         self.program = Some(program.into());
+        self
+    }
+
+    /// Uses another build: `holdfast` for commands, and the `holdfastd` beside it for every node.
+    #[must_use]
+    pub fn binaries(mut self, holdfast: PathBuf) -> Self {
+        self.program = Some(holdfast.with_file_name("holdfastd"));
+        self.cli_program = Some(holdfast);
         self
     }
 
@@ -143,6 +153,8 @@ pub struct Cluster {
     /// The setting that the request for the bootstrap has.
     splits: v1::Splits,
     nodes: Vec<Node>,
+    /// The `holdfast` binary, if it is not the one that was built with this program.
+    cli_program: Option<PathBuf>,
     /// Number of nodes that there ever were.
     made: usize,
     /// The logs of nodes whose folders were deleted.
@@ -200,8 +212,8 @@ impl Cluster {
             }
             let single = options.is_single.then(|| "--single".to_owned());
             node.set_arguments(arguments.iter().cloned().chain(single).collect());
-            if let Some((_, bytes)) = options.small_disk.filter(|(number, _)| *number == i) {
-                node.mount_small_disk(bytes)?;
+            if let Some(bytes) = options.small_disks.get(&i) {
+                node.mount_small_disk(*bytes)?;
             }
             nodes.push(node);
         }
@@ -213,6 +225,7 @@ impl Cluster {
             splits: options.splits.map_or(v1::Splits::Unspecified, Into::into),
             made: nodes.len(),
             nodes,
+            cli_program: options.cli_program.clone(),
             old_logs: Vec::new(),
             links,
             net: None,
@@ -416,12 +429,17 @@ impl Cluster {
 
     /// Returns a command line client for all nodes. It runs in [`Cluster::folder`].
     pub fn cli(&self) -> Cli {
-        Cli::new(&self.endpoints()).within(self.folder())
+        self.cli_for(&self.endpoints())
     }
 
     /// Returns a command line client for node `i`.
     pub fn cli_at(&self, i: usize) -> Cli {
-        Cli::new(std::slice::from_ref(&self.node(i).client)).within(self.folder())
+        self.cli_for(std::slice::from_ref(&self.node(i).client))
+    }
+
+    fn cli_for(&self, endpoints: &[String]) -> Cli {
+        let cli = Cli::new(endpoints).within(self.folder());
+        self.cli_program.iter().fold(cli, |cli, program| cli.with_program(program))
     }
 
     /// Returns a client of the cluster.
@@ -577,7 +595,7 @@ impl Cluster {
     }
 
     async fn is_healthy(&self, lost: Option<usize>) -> Result<()> {
-        let mut led = std::collections::BTreeMap::new();
+        let mut led = BTreeMap::new();
         for i in 1..=self.size() {
             let status = match self.status(i).await {
                 // A node that answers may still lead ranges whose data it has not lost.

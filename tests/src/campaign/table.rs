@@ -15,6 +15,7 @@ use crate::figure::Figure;
 use crate::report::Report;
 use crate::torture::{Torture, upgrade};
 use crate::trials::availability::Event;
+use crate::trials::neighbors::Neighbors;
 use crate::trials::{self, Trial, abuse, availability, lifetimes};
 
 #[derive(Subcommand)]
@@ -123,6 +124,21 @@ pub(super) enum Campaign {
         #[arg(long, default_value_t = 1)]
         seed: u64,
     },
+    /// Check that greedy keyspaces cannot take the nodes away from a quiet one
+    ///
+    /// Each seed draws one to three tenants or native keyspaces with a quota of 16 MiB, some with a
+    /// rate limit. Each sends a few kinds of requests of the gRPC, etcd and REST APIs for 8 s, with
+    /// random sizes, rates, concurrency and numbers of connections and watches. Clients read fast,
+    /// read slowly, stop reading or cancel. Meanwhile a quiet keyspace gets 200 puts and gets per
+    /// second, and so does a control cluster on the same cores.
+    ///
+    /// The quiet keyspace must have no failed request and no leader change. Its p99 latency must be
+    /// within three times the control's, or 50 ms; the target is twice the control's. Each node
+    /// must stay within its memory budget plus 20 %, and its disk must not fill. Every neighbor
+    /// must be served, and from 50 runs on, so must every kind of request that was drawn.
+    ///
+    /// Mounting the small disks requires root. A failed run keeps its logs in target/tmp.
+    Neighbors(Neighbors),
     /// Compare random backups, restores, recoveries and undeletes on three nodes with a model
     ///
     /// Clients write and delete keys, ranges split, a keyspace is created, and the history is
@@ -261,6 +277,9 @@ impl Campaign {
                 let trial = abuse::trial(Duration::from_secs(seconds), seed);
                 seeded("abuse", seed, trial.boxed_local())
             }
+            Self::Neighbors(it) if it.dry_run => Ok(it.print_plans()),
+            Self::Neighbors(it) if it.binary.is_some() => block_on(it.run().boxed_local()),
+            Self::Neighbors(it) => with_processes(it.run().boxed_local()),
             Self::Disasters { runs, steps, seed } => {
                 let trial = trials::disasters::trial(seed..seed + runs, steps);
                 seeded("disasters", seed, trial.map(Ok).boxed_local())
@@ -283,6 +302,10 @@ impl Campaign {
 fn with_processes<T>(campaign: LocalBoxFuture<'_, Result<T>>) -> Result<T> {
     // The build must not count towards the time of the campaign.
     crate::binary("holdfastd");
+    block_on(campaign)
+}
+
+fn block_on<T>(campaign: LocalBoxFuture<'_, Result<T>>) -> Result<T> {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.worker_threads(2).enable_all().build()?.block_on(campaign)
 }

@@ -15,6 +15,7 @@ mod links;
 mod logins;
 mod memory;
 mod narrow;
+pub(crate) mod neighbors;
 mod probe;
 mod slow_disks;
 mod splits;
@@ -87,9 +88,8 @@ pub(crate) enum Trial {
     Claims,
     /// 200 tenants are added and half of them removed, while another writes without a failure.
     Tenants,
-    /// Each of 200 idle tenants takes at most 1 MiB per node. Beside one whose 16 clients list
-    /// 10 MiB at a limit of 10 MiB per second, the p99 latency of another's puts may double.
-    Neighbours,
+    /// Each of 200 idle tenants takes at most 1 MiB per node.
+    IdleTenants,
 }
 
 /// Runs `trials` one after the other at `scale` percent of their size, and prints their figures.
@@ -131,7 +131,7 @@ impl Trial {
             Self::Transfers => transfers::growth::trial().await,
             Self::Claims => transfers::kills::trial(scale).await,
             Self::Tenants => tenants::trial(scale).await,
-            Self::Neighbours => tenants::costs(scale).await,
+            Self::IdleTenants => tenants::idle(scale).await,
         }
     }
 }

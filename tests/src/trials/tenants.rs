@@ -1,10 +1,9 @@
-//! Many tenants on one cluster: adding and removing them, their memory, and a noisy neighbour.
+//! Many tenants on one cluster: adding and removing them, and their memory.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use holdfast_runtime::Reactors;
 use holdfast_wire::etcd::etcdserverpb::kv_client::KvClient;
 use holdfast_wire::etcd::etcdserverpb::{PutRequest, RangeRequest};
 use tokio::sync::SetOnce;
@@ -12,8 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tonic::transport::Channel;
 
-use super::{Figure, all_of, counter, incompressible, patient};
-use crate::figure::permille;
+use super::{Figure, counter, patient};
 use crate::{Cluster, Dialer, Fleet, Options};
 
 /// Number of tenants at full scale.
@@ -22,15 +20,6 @@ const TENANTS: u64 = 200;
 const SETTLING: Duration = Duration::from_secs(30);
 /// Pause between two puts of a writer.
 const PAUSE: Duration = Duration::from_millis(5);
-/// The noisy tenant lists this many values of 8 KiB at once, about its allowance for a second.
-const LISTED: u64 = 1_250;
-const RATE: &str = "--rate-bytes 10MiB";
-/// Number of its clients, and their pause after a refusal, which is the backoff of etcd's client.
-const LISTERS: usize = 16;
-const BACKOFF: Duration = Duration::from_millis(25);
-/// Number of rounds, and the duration of each half of a round at full scale.
-const ROUNDS: usize = 5;
-const ROUND: Duration = Duration::from_secs(10);
 
 type Kv = KvClient<Channel>;
 
@@ -107,8 +96,8 @@ pub(super) async fn trial(scale: u64) -> Result<Vec<Figure>> {
     Ok(figures)
 }
 
-/// Measures the cost of idle tenants, and that of a noisy one to its neighbour.
-pub(super) async fn costs(scale: u64) -> Result<Vec<Figure>> {
+/// Measures the memory of idle tenants.
+pub(super) async fn idle(scale: u64) -> Result<Vec<Figure>> {
     let (cluster, fleet) = start().await?;
     let count = (TENANTS * scale / 100).max(2);
     let before = resident_mib(&cluster).await?;
@@ -117,62 +106,7 @@ pub(super) async fn costs(scale: u64) -> Result<Vec<Figure>> {
         kv(&cluster, &dialer, 0)?.put(put("key")).await?;
     }
     let each = (resident_mib(&cluster).await? - before) / count as f64;
-    let slower = noisy_neighbour(&cluster, &fleet, ROUND * u32::try_from(scale)? / 100).await?;
-    Ok(vec![Figure::at_most("memory of an idle tenant per node", each, 1.0, "MiB"), slower])
-}
-
-async fn noisy_neighbour(cluster: &Cluster, fleet: &Fleet, round: Duration) -> Result<Figure> {
-    let quiet = fleet.add("quiet", "").await?;
-    let noisy = fleet.add("noisy", "").await?;
-    let filler = kv(cluster, &noisy, 0)?;
-    all_of(0..LISTED, 16, async |number| {
-        let mut request = put(&number.to_string());
-        request.get_mut().value = incompressible(number, 8 << 10);
-        Ok(filler.clone().put(request).await.map(drop)?)
-    })
-    .await?;
-    fleet.cli.json_async(&format!("tenant alter noisy {RATE}")).await?;
-    let mut pairs = Vec::new();
-    for _ in 0..ROUNDS {
-        let alone = writing_during(cluster, &quiet, list(cluster, &noisy, 0, round)).await?;
-        let beside = writing_during(cluster, &quiet, list(cluster, &noisy, LISTERS, round)).await?;
-        pairs.push([alone, beside].map(|latencies| permille(&latencies, 990)));
-    }
-    let ratio = |[alone, beside]: &[Duration; 2]| beside.div_duration_f64(*alone);
-    pairs.sort_by(|one, other| ratio(one).total_cmp(&ratio(other)));
-    let what = "p99 of puts beside large lists at their rate limit, of that without";
-    let median = pairs.get(ROUNDS / 2).map(ratio);
-    Ok(Figure::at_most(what, median, 2.0, "×").with_note(format!("{pairs:.1?}")))
-}
-
-/// Has `clients` list all keys for `time`. Some lists must be served.
-async fn list(cluster: &Cluster, dialer: &Dialer, clients: usize, time: Duration) -> Result<()> {
-    let end = Instant::now() + time;
-    // Decoding a list blocks its thread, which would add to the latency that the writers measure.
-    let thread = Reactors::start("listers", 1)?;
-    let mut listers = JoinSet::new();
-    for number in 0..clients {
-        let _on_that_thread = thread.handle(0).enter();
-        let mut kv = kv(cluster, dialer, number)?;
-        listers.spawn(async move {
-            let (mut served, mut refused) = (0, 0);
-            while Instant::now() < end {
-                let Err(status) = kv.range(everything()).await else {
-                    served += 1;
-                    continue;
-                };
-                ensure!(status.message() == "etcdserver: too many requests", "{status}");
-                refused += 1;
-                sleep(BACKOFF).await;
-            }
-            Ok((served, refused))
-        });
-    }
-    sleep(time).await;
-    let counts = listers.join_all().await.into_iter().collect::<Result<Vec<_>>>()?;
-    let is_served = counts.iter().any(|one| one.0 > 0);
-    ensure!(clients == 0 || is_served, "lists served and refused: {counts:?}");
-    Ok(())
+    Ok(vec![Figure::at_most("memory of an idle tenant per node", each, 1.0, "MiB")])
 }
 
 async fn start() -> Result<(Cluster, Fleet)> {

@@ -30,7 +30,7 @@ pub(super) const PARTS: &[Part] = &[
     trial("logins", "trials --only logins,strangers"),
     trial("memory", "trials --only memory"),
     trial("tenants", "trials --only tenants"),
-    trial("neighbours", "trials --only neighbours --scale 30"),
+    trial("idle-tenants", "trials --only idle-tenants --scale 30"),
     trial("slow-disks", "trials --only slow-disks --scale 50"),
     trial("backups", "trials --only backups --scale 10"),
     trial("presplit", "trials --only presplit"),
@@ -72,6 +72,7 @@ pub(super) const PARTS: &[Part] = &[
         ("faults", AtLeast(30.0)),
     ])
     .checkers("linearizable lost watches"),
+    part("neighbors", "neighbors"),
     part("disasters", "disasters").limits(&[
         ("steps", AtLeast(1_800.0)),
         ("restores", AtLeast(50.0)),
