@@ -209,10 +209,12 @@ groups:
         expr: |
           max by (job, keyspace) (holdfast_keyspace_live_bytes / holdfast_keyspace_quota_bytes) > 0.9
           or max by (job, keyspace) (holdfast_keyspace_live_keys / holdfast_keyspace_quota_keys) > 0.9
+          or max by (job, keyspace)
+            (holdfast_keyspace_quota_retained_used_bytes / holdfast_keyspace_quota_retained_bytes) > 0.9
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Keyspace {{ $labels.keyspace }} uses {{ $value | humanizePercentage }} of its quota; delete data, or raise the quota with `holdfast keyspace alter`."
+          summary: "Keyspace {{ $labels.keyspace }} uses {{ $value | humanizePercentage }} of its quota; delete data, compact its history, or raise the quota with `holdfast keyspace alter`."
 
       - alert: HoldfastDiskFillsUp
         expr: >

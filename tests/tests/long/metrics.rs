@@ -261,7 +261,8 @@ const STORAGE: [&str; 35] = [
 
 /// Creates a keyspace with all kinds of limits and writes to it until it refuses.
 async fn reach_limits(cluster: &Cluster) -> Result<()> {
-    let limits = "--quota 1GiB --quota-keys 1000000 --rate 20 --rate-bytes 1MiB";
+    let limits = "--quota 1GiB --quota-retained 2GiB --quota-keys 1000000 --rate 20 \
+                  --rate-bytes 1MiB";
     cluster.cli().ok(&format!("keyspace create bounded --ranges 1 {limits}"))?;
     let kv = cluster.rpc(1).await?.kv();
     let put = |key: u32| v1::PutRequest {

@@ -128,7 +128,8 @@ fn quotas(map: &ClusterMap, assessment: &Assessment) -> Vec<String> {
     for (id, range) in &assessment.ranges {
         let reason = match range.availability {
             Availability::QuotaReached => {
-                "its quota is reached; delete data, or raise it with `holdfast keyspace alter`"
+                "its quota is reached; delete data, compact its history, or raise the quota with \
+                 `holdfast keyspace alter`"
             }
             Availability::Alarm => "an alarm is raised; see `etcdctl alarm list`",
             _ => continue,

@@ -301,6 +301,11 @@ impl ClusterMap {
         self.request_limits.get(&keyspace).copied().unwrap_or_default()
     }
 
+    /// Whether the live or the retained data of `keyspace` is limited.
+    pub fn has_quota(&self, keyspace: &KeyspaceDescriptor) -> bool {
+        keyspace.has_quota() || self.request_limits(keyspace.id).retained_bytes.is_some()
+    }
+
     /// Sets the owner of a keyspace. An empty `owner` means none.
     pub fn put_owner(&mut self, keyspace: KeyspaceId, owner: &str) {
         match owner {

@@ -15,6 +15,10 @@ pub struct RequestLimits {
     pub deleted_keys: Option<u64>,
     /// The maximum number of open watches on each node. By default, only memory limits them.
     pub watches: Option<u64>,
+    /// The maximum total size of the live data, the history and the leases. An automatic history is
+    /// shortened to stay below it; otherwise writes that add data are rejected. While it equals the
+    /// keyspace's byte quota, it changes together with that. It requires cluster version 7.
+    pub retained_bytes: Option<u64>,
 }
 
 impl RequestLimits {
@@ -29,6 +33,7 @@ impl RequestLimits {
             ),
             deleted_keys: limit(self.deleted_keys, change.deleted_keys),
             watches: limit(self.watches, change.watches),
+            retained_bytes: limit(self.retained_bytes, change.retained_bytes),
         }
     }
 }

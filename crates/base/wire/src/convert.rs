@@ -175,6 +175,7 @@ impl From<v1::KeyspaceLimits> for RequestLimits {
         limits.transaction_operations = message.transaction_operations;
         limits.deleted_keys = message.deleted_keys;
         limits.watches = message.watches;
+        limits.retained_bytes = message.retained_bytes;
         limits
     }
 }
@@ -182,8 +183,9 @@ impl From<v1::KeyspaceLimits> for RequestLimits {
 impl v1::KeyspaceLimits {
     /// Returns the message with these request limits added; `None` if no field is set then.
     pub fn with_request_limits(self, limits: RequestLimits) -> Option<Self> {
-        let RequestLimits { transaction_operations, deleted_keys, watches, .. } = limits;
-        let all = Self { transaction_operations, deleted_keys, watches, ..self };
+        let RequestLimits { transaction_operations, deleted_keys, watches, retained_bytes, .. } =
+            limits;
+        let all = Self { transaction_operations, deleted_keys, watches, retained_bytes, ..self };
         (all != Self::default()).then_some(all)
     }
 }

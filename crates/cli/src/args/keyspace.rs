@@ -64,6 +64,11 @@ pub struct LimitArgs {
     /// Maximum number of keys; beyond it, writes that add data are rejected. 0 means no limit.
     #[arg(long, value_name = "N")]
     pub quota_keys: Option<u64>,
+    /// Maximum size of the data, including old versions and leases. An automatic history is
+    /// shortened to stay below it; otherwise writes that add data are rejected. While it equals
+    /// --quota, it changes together with that. 0 means no limit.
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    pub quota_retained: Option<u64>,
     /// Maximum number of key reads and writes per second, across all nodes. 0 means no limit.
     #[arg(long, value_name = "N")]
     pub rate: Option<u64>,
@@ -138,6 +143,7 @@ pub enum Keyspace {
         #[arg(required_unless_present_any = [
             "quota", "quota_keys", "rate", "rate_bytes", "replication_factor", "ranges", "splits",
             "range_size", "transaction_operations", "deleted_keys", "watches", "disown",
+            "quota_retained",
         ])]
         history: Option<holdfast_model::History>,
         /// Maximum size of the data, excluding old versions, such as 2GiB, 500MB or a number of
@@ -167,6 +173,7 @@ pub enum Keyspace {
         #[arg(long, conflicts_with_all = [
             "history", "quota", "quota_keys", "rate", "rate_bytes", "replication_factor", "ranges",
             "splits", "range_size", "transaction_operations", "deleted_keys", "watches",
+            "quota_retained",
         ])]
         disown: bool,
         /// Confirm a lower replication factor that leaves ranges without fault tolerance, such

@@ -16,8 +16,8 @@ pub enum Tenant {
     /// Create a tenant with its keyspace, and print the flags for its clients.
     ///
     /// Without --client-ca, creates a CA and a client certificate in --dir, unless they are there.
-    /// A new keyspace gets `--quota 2GiB --history 1h --watches 10000` by default. If the command
-    /// is interrupted, run it again.
+    /// A new keyspace gets `--quota 2GiB --history 1h --watches 10000` by default, and its quota
+    /// as --quota-retained too. If the command is interrupted, run it again.
     Add(Box<AddTenant>),
     /// Change the certificates, server names or limits of a tenant.
     ///

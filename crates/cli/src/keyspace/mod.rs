@@ -79,7 +79,9 @@ pub fn limits_text(limits: KeyspaceLimits, requests: RequestLimits) -> String {
         (limit, format!("{limit} {unit}"))
     };
     let KeyspaceLimits { keys, operations_per_second, bytes_per_second } = limits;
+    let retained_bytes = requests.retained_bytes.unwrap_or(0);
     let all = [
+        (retained_bytes, format!("{} retained", size_text(retained_bytes))),
         (keys, format!("{keys} keys")),
         (operations_per_second, format!("{operations_per_second}/s")),
         (bytes_per_second, format!("{}/s", size_text(bytes_per_second))),
@@ -159,6 +161,7 @@ fn settings_json(
         "transaction_operations": requests.map(|set| set.transaction_operations.unwrap_or(0)),
         "deleted_keys": requests.map(|set| set.deleted_keys.unwrap_or(0)),
         "watches": requests.map(|set| set.watches.unwrap_or(0)),
+        "quota_retained_bytes": requests.map(|set| set.retained_bytes.unwrap_or(0)),
     })
 }
 
@@ -305,6 +308,7 @@ fn for_requests(given: LimitArgs) -> RequestLimits {
     limits.transaction_operations = given.transaction_operations;
     limits.deleted_keys = given.deleted_keys;
     limits.watches = given.watches;
+    limits.retained_bytes = given.quota_retained;
     limits
 }
 

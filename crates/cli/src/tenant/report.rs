@@ -83,6 +83,7 @@ pub fn document(cluster: &ClusterState, tenant: &Tenant) -> Value {
         "quota_bytes": keyspace.map(|keyspace| keyspace.quota_bytes),
         "history": history(cluster, tenant),
         "watches": watches(cluster, tenant),
+        "quota_retained_bytes": limits.map(|limits| limits.retained_bytes()),
         "quota_keys": limits.map(|limits| limits.keys()),
         "operations_per_second": limits.map(|limits| limits.operations_per_second()),
         "bytes_per_second": limits.map(|limits| limits.bytes_per_second()),

@@ -8,17 +8,17 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use holdfast_client::{Backups, KeyspaceChanges, KeyspaceOptions, SplitChanges};
+use holdfast_client::{Backups, Error, KeyspaceChanges, KeyspaceOptions, SplitChanges};
 use holdfast_migrate::{ClusterKeyspace, Existing};
 use holdfast_model::{History, KeyspaceKind};
 use holdfast_wire::v1;
 
 use crate::args::{Cli, SplitArgs, TenantStorage};
-use crate::keyspace;
+use crate::{keyspace, output};
 
 /// The same as etcd's.
 const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
-/// The quota ignores old versions, so a tenant that never compacts would fill the disks.
+/// A tenant that never compacts would otherwise reach its quota on retained bytes.
 const HISTORY_DEFAULT: History = History::Duration(Duration::from_secs(3_600));
 /// All tenants share a node's memory for watches.
 const WATCHES_DEFAULT: u64 = 10_000;
@@ -31,9 +31,29 @@ pub fn with_defaults(mut given: TenantStorage) -> TenantStorage {
     given
 }
 
-/// Creates the keyspace.
+/// Creates the keyspace. As in etcd, its quota also limits history and leases by default, if the
+/// cluster version allows that.
 pub async fn create(cli: &Cli, name: &str, given: TenantStorage) -> Result<()> {
-    let TenantStorage { quota, limits, history, replication_factor } = with_defaults(given);
+    let settings = with_defaults(given);
+    let mut bounded = settings;
+    bounded.limits.quota_retained = settings.limits.quota_retained.or(settings.quota);
+    let Err(error) = create_with(cli, name, bounded).await else { return Ok(()) };
+    match error.downcast_ref().filter(|_| bounded != settings) {
+        // Nothing was created.
+        Some(Error::FailedPrecondition(_)) => create_with(cli, name, settings).await?,
+        // A node of the previous release has created it without that quota.
+        Some(Error::Unimplemented(_)) => {}
+        _ => return Err(error),
+    }
+    output::note(
+        "the quota does not limit history and leases; finalize the upgrade, then set \
+         --quota-retained with `holdfast tenant alter`",
+    );
+    Ok(())
+}
+
+async fn create_with(cli: &Cli, name: &str, settings: TenantStorage) -> Result<()> {
+    let TenantStorage { quota, limits, history, replication_factor } = settings;
     let replication_factor = replication_factor.unwrap_or(0);
     let options =
         KeyspaceOptions { kind: KeyspaceKind::Etcd, history, replication_factor, ..<_>::default() };
@@ -64,6 +84,7 @@ pub fn has_settings(keyspace: &v1::Keyspace, given: TenantStorage) -> bool {
         (given.quota, keyspace.quota_bytes),
         (replicas.map(u64::from), keyspace.replication_factor_requested.into()),
         (given.limits.quota_keys, limits.keys()),
+        (given.limits.quota_retained, limits.retained_bytes()),
         (given.limits.rate, limits.operations_per_second()),
         (given.limits.rate_bytes, limits.bytes_per_second()),
         (given.limits.transaction_operations, limits.transaction_operations()),

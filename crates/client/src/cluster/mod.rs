@@ -484,8 +484,8 @@ impl Cluster {
         let keyspace = descriptor(keyspace)?;
         if limits.changed_by(self.request_limits) != limits {
             return Err(Error::Unimplemented(format!(
-                "keyspace {:?} was {done}, but its limits for transactions, deletions and watches \
-                 were ignored; upgrade the cluster, and then alter the keyspace",
+                "keyspace {:?} was {done}, but its limits for transactions, deletions, watches or \
+                 retained bytes were ignored; upgrade the cluster, and then alter the keyspace",
                 keyspace.name
             )));
         }

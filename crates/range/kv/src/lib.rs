@@ -60,6 +60,7 @@ mod error;
 mod event;
 mod foreign;
 mod hash;
+mod history_size;
 mod key_map;
 mod key_run;
 mod lineage;
@@ -102,7 +103,7 @@ pub use holdfast_lsm::{Cached, ReadPoint};
 pub use key_run::{EventPacker, KeyRun, UNPACKED_EVENTS_MAX};
 // The split that created a range, and its own latest split.
 pub use lineage::{Lineage, SplitOrigin};
-pub use live::{LiveCount, LiveData};
+pub use live::{LiveCount, LiveData, RetainedData};
 pub use log::{Applied, ApplyResult, Kind, LogEntry, LogPosition, PerCommand, PerEntry};
 pub use machine::{SplitSeed, StateMachine};
 pub use outcome::{

@@ -1,8 +1,8 @@
-//! Measures the live data of a range (one shard), which the quota of its keyspace limits.
+//! Measures the data of a range (one shard), which the quotas of its keyspace limit.
 //!
 //! *Live data* is the newest version of each key, expired or not. A key counts with its length and
 //! that of its record. Older versions and files do not count, so that a deletion frees quota at
-//! once.
+//! once. *Retained data* is the live data, the leases, and the history (`history_size.rs`).
 //!
 //! A replica counts only on request. It scans all keys once, in a snapshot of the engine, while the
 //! state machine adds up the changes of later entries. The sum is stored with the applied log
@@ -21,11 +21,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use holdfast_lsm::{Engine, Family, HeldState, ReadPoint, Record, Scan};
-use holdfast_model::Span;
+use holdfast_model::{Revision, Span, position};
 use prost::Message;
 
 use crate::Result;
 use crate::reader::SharedState;
+use crate::records::lease_from_key;
 use crate::tally::{ArcSizes, SignedSize};
 
 /// The size of the live data of a range.
@@ -47,11 +48,33 @@ impl LiveData {
     }
 }
 
-/// A scan that counts all live data of a range, in the state at which it began. Until it is
-/// dropped, the engine retains that state in memory and on disk.
+/// Bytes with which a lease counts: about its record and its entry in the expiry index.
+pub(crate) const LEASE_BYTES: u64 = 128;
+
+/// The size of the retained data of a range.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RetainedData {
+    pub live: LiveData,
+    pub lease_bytes: u64,
+    /// The versions that a compaction to the newest revision would remove. Those from before the
+    /// count or a split are estimated.
+    pub history_bytes: u64,
+}
+
+impl RetainedData {
+    /// Returns the total.
+    pub fn bytes(&self) -> u64 {
+        self.live.bytes + self.lease_bytes + self.history_bytes
+    }
+}
+
+/// A scan that counts all live data and leases of a range, in the state at which it began.
+/// Until it is dropped, the engine retains that state in memory and on disk.
 pub struct LiveCount {
     /// The storage engine's snapshot.
     snapshot: HeldState,
+    /// The column family that is being read: first the keys, then the leases.
+    family: Family,
     scan: Option<Scan>,
     /// The key hashes that the range owns. Other keys are not counted.
     span: Span,
@@ -70,7 +93,13 @@ impl LiveCount {
         number: u64,
         arcs: usize,
     ) -> Self {
-        Self { snapshot, scan: None, span, shared, number, found: ArcSizes::new(arcs) }
+        let found = ArcSizes::new(arcs);
+        Self { snapshot, family: Family::Data, scan: None, span, shared, number, found }
+    }
+
+    /// The revision whose state is counted.
+    pub(crate) fn revision(&self) -> Revision {
+        self.snapshot.point().revision
     }
 
     /// Releases the memtables of the state if all of it has been flushed, and returns whether it
@@ -90,18 +119,27 @@ impl LiveCount {
     }
 
     fn read_keys(&mut self, bytes_max: usize) -> Result<bool> {
-        let Self { snapshot, scan, span, found, .. } = self;
-        let scan = match scan {
-            Some(scan) => scan,
-            None => scan.insert(snapshot.scan(Family::Data)?),
-        };
         let mut read = 0;
-        let more = scan.visit_lengths(|key, record_bytes| {
-            found.add(*span, key, SignedSize::added(key, record_bytes));
-            read += read_bytes(key, record_bytes);
-            read < bytes_max
-        })?;
-        Ok(!more)
+        loop {
+            let Self { snapshot, family, scan, span, found, .. } = self;
+            let scan = match scan {
+                Some(scan) => scan,
+                None => scan.insert(snapshot.scan(*family)?),
+            };
+            let more = scan.visit_lengths(|key, record_bytes| {
+                if *family == Family::Data {
+                    found.add(*span, || position(key), SignedSize::added(key, record_bytes));
+                } else if let Ok((lease, false)) = lease_from_key(key) {
+                    found.add(*span, || lease.position(), SignedSize::leases(1));
+                }
+                read += read_bytes(key, record_bytes);
+                read < bytes_max
+            })?;
+            if more || self.family == Family::Lease {
+                return Ok(!more);
+            }
+            (self.family, self.scan) = (Family::Lease, None);
+        }
     }
 }
 

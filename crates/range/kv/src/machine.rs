@@ -193,6 +193,9 @@ impl StateMachine {
             let bad = Error::MalformedRecord { family: "meta", what: "invalid attachment counts" };
             metadata.split_hazards = SplitHazards::of(decode_record("meta", value)?).ok_or(bad)?;
         }
+        let Progress { tally, loaded_history_bytes, .. } = &mut self.progress;
+        let revisions = (metadata.compacted, point.revision);
+        tally.load_history(*loaded_history_bytes, revisions, || needed_file_bytes(&self.engine));
         metadata.transactions = Transactions::load(&self.engine, point)?;
         self.shared.parts.publish(Some(metadata.transactions.parts.clone()));
         self.engine.set_watermark(metadata.backup.watermark(metadata.compacted), point.index);
@@ -276,9 +279,22 @@ impl StateMachine {
     /// Installs the result of a count that has read all keys. It is stored with the next entry, and
     /// readers see it at once ([`Reader::live`]).
     pub fn finish_live_count(&mut self, count: &LiveCount) {
-        self.progress.tally.end(count.number, &count.found);
+        let tally = &mut self.progress.tally;
+        let has_history = tally.counted(Span::ALL).is_some();
+        tally.end(count.number, &count.found);
+        if !has_history {
+            let revisions = (self.shared.metadata.load().compacted, count.revision());
+            tally.estimate_history(revisions, || needed_file_bytes(&self.engine));
+        }
         self.has_unstored_count = true;
         self.publish_tally(&self.progress.tally);
+    }
+
+    /// Like [`Reader::compactable`], but returns the revision that shortens an automatic history to
+    /// `bytes`, whatever its setting. `None` unless the range is counted.
+    pub fn compactable_to_size(&self, bytes: u64, now_ms: u64) -> Option<Revision> {
+        let revision = self.progress.tally.history.revision_leaving(bytes)?;
+        self.shared.metadata.load().compactable_upto(revision, now_ms)
     }
 
     /// Stops counting the live data.
@@ -590,4 +606,9 @@ impl StateMachine {
         }
         Ok(())
     }
+}
+
+/// Returns about how many bytes of the engine's files a reader may still need.
+fn needed_file_bytes(engine: &Engine) -> u64 {
+    engine.stats().own_file_bytes().saturating_sub(engine.dead_bytes())
 }

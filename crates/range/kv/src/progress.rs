@@ -16,7 +16,6 @@ use holdfast_lsm::{Engine, Family, ReadPoint};
 use holdfast_model::{LogIndex, ReplicaId, Revision, Term};
 
 use crate::arena::Arena;
-use crate::command::SPLIT_LIMITS_APPLY_VERSION;
 use crate::records::{
     APPLIED, AppliedRecord, MEMBERSHIP, MembershipRecord, decode_record, encode_record,
     encode_record_in,
@@ -32,6 +31,8 @@ pub(crate) struct Progress {
     pub lag_ms: Option<i64>,
     /// The size of the live data (the newest version of each key) after the last entry.
     pub tally: Tally,
+    /// The size of the history in the record from which `tally` was loaded.
+    pub loaded_history_bytes: u64,
     /// The state when the engine was opened; it is durable.
     opened: Applied,
     /// First position of each term and leader since the durable one, ascending.
@@ -49,10 +50,12 @@ impl Progress {
         let mut applied = Applied { point: with_first_revision(point), ..Applied::default() };
         let mut lag_ms = None;
         let mut tally = Tally::default();
+        let mut loaded_history_bytes = 0;
         if let Some(record) = get(&APPLIED)? {
             let record: AppliedRecord = decode_record("meta", record.value)?;
             applied.position = Some(position(record.term, record.leader, record.index));
             (lag_ms, tally) = (record.current_lag_ms(), Tally::stored(&record));
+            loaded_history_bytes = record.history_bytes;
         }
         if let Some(record) = get(&MEMBERSHIP)? {
             let record: MembershipRecord = decode_record("meta", record.value)?;
@@ -66,6 +69,7 @@ impl Progress {
             applied,
             lag_ms,
             tally,
+            loaded_history_bytes,
         })
     }
 
@@ -152,7 +156,7 @@ pub(crate) fn applied_record(
         is_lag_current: lag_ms.is_some(),
         ..AppliedRecord::default()
     };
-    tally.store(&mut record, apply_version >= SPLIT_LIMITS_APPLY_VERSION);
+    tally.store(&mut record, apply_version);
     encode_record_in(arena, &record)
 }
 
@@ -184,6 +188,7 @@ mod tests {
             applied: Applied::default(),
             lag_ms: None,
             tally: Tally::default(),
+            loaded_history_bytes: 0,
             opened: Applied::default(),
             runs: VecDeque::new(),
             memberships: VecDeque::new(),

@@ -165,6 +165,12 @@ pub(crate) struct AppliedRecord {
     /// The live data of each of the equal arcs of the span. Without `live`, it is an estimate.
     #[prost(message, repeated, tag = "9")]
     pub live_arcs: Vec<LiveData>,
+    /// The number of leases in each arc; empty if they are not counted.
+    #[prost(uint64, repeated, tag = "10")]
+    pub lease_arcs: Vec<u64>,
+    /// The size of the history, if `lease_arcs` is not empty.
+    #[prost(uint64, tag = "11")]
+    pub history_bytes: u64,
 }
 
 impl AppliedRecord {

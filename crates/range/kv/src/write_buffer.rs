@@ -45,7 +45,7 @@ use crate::live::record_lengths;
 use crate::prefetch::Prefetched;
 use crate::records::{
     Attachment, ExpiryClass, ExpiryEntry, ExpiryFloors, attachment_from_key, attachment_key,
-    decode_record, family_name,
+    decode_record, family_name, lease_from_key,
 };
 use crate::split_hazards::SplitHazards;
 use crate::tally::{SignedSize, Tally};
@@ -58,6 +58,9 @@ pub(crate) const VALUE_HELD_BYTES_MAX: usize = 32 << 10;
 /// Maximum number of bytes of all such values together: a short request may change a thousand keys,
 /// and one call may apply many requests.
 const HELD_BYTES_MAX: usize = 8 << 20;
+
+/// Bytes with which a deletion counts in the history, besides its key.
+const TOMBSTONE_BYTES: usize = 8;
 
 /// A stored version of a key, perhaps without its value.
 #[derive(Clone, Debug)]
@@ -612,7 +615,14 @@ impl<'a> WriteBuffer<'a> {
     pub fn count_changes(&self, tally: &mut Tally) -> Result<()> {
         let Some(scanned) = self.scanned.as_ref().map(RefCell::borrow) else { return Ok(()) };
         let mut unknown = Vec::new();
+        let version_bytes = |write: &Event| {
+            let record = live(write).map(|entry| entry.record_bytes(entry.value.len()));
+            write.entry.key.len() + record.unwrap_or(TOMBSTONE_BYTES)
+        };
+        let mut written_bytes: usize =
+            self.writes.iter().filter(|write| write.run.is_none()).map(version_bytes).sum();
         for (key, removed) in self.removed_by_runs().filter(|(_, old)| old.record_bytes > 0) {
+            written_bytes += key.len() + TOMBSTONE_BYTES;
             tally.add(self.span, &key, SignedSize::removed(&key, removed.record_bytes));
         }
         for (at, (write, info)) in self.writes.iter().zip(&self.infos).enumerate() {
@@ -646,6 +656,21 @@ impl<'a> WriteBuffer<'a> {
                     tally.add(self.span, key, SignedSize::removed(key, bytes));
                 }
             }
+        }
+        tally.finish_batch(self.start_point.revision, self.revision, written_bytes as u64);
+        self.count_leases(tally)
+    }
+
+    /// Adds the leases that this call has granted or revoked to `tally`.
+    fn count_leases(&self, tally: &mut Tally) -> Result<()> {
+        let changed = self.internal.iter().filter(|((family, _), _)| *family == Family::Lease);
+        for (id, record) in changed {
+            let (lease, false) = lease_from_key(&id.1)? else { continue };
+            let existed = match self.records.get(id) {
+                Some(known) => known.is_some(),
+                None => self.engine.get(Family::Lease, &id.1, self.start_point)?.is_some(),
+            };
+            tally.add_lease(self.span, lease, i64::from(record.is_some()) - i64::from(existed));
         }
         Ok(())
     }

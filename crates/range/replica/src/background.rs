@@ -11,11 +11,13 @@
 //! `Expire` removes. Its *lateness* is the time since its oldest key became due.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use holdfast_env::defect;
 use holdfast_kv::command::{Compact, Expire};
 use holdfast_kv::{Command, Outcome};
+use holdfast_model::Revision;
 use holdfast_runtime::{Deadline, sleep, timeout};
 
 use crate::leadership::{IDLE_WAIT_MAX, LeaderInfo, Role};
@@ -209,18 +211,26 @@ fn until_check(now: Duration, interval: Duration) -> Duration {
     interval.saturating_sub(Duration::from_nanos(u64::try_from(beyond).unwrap_or(0)))
 }
 
-/// Proposes `Compact` as the range's history setting allows, while this replica leads. At the same
-/// interval it keeps the lag of range time in the log current, while any data can expire.
+/// Proposes `Compact` as the range's history setting allows or a quota demands, while this replica
+/// leads. It also keeps the lag of range time in the log current, while any data can expire.
 pub(crate) async fn compact(inner: Arc<ReplicaState>) {
     loop {
-        sleep(until_check(inner.clock.monotonic(), COMPACT_EVERY)).await;
+        let is_too_large = tokio::select! {
+            biased;
+            () = sleep(until_check(inner.clock.monotonic(), COMPACT_EVERY)) => false,
+            () = inner.progress.history_too_large.notified() => true,
+        };
         if inner.progress.due_ms() != u64::MAX && inner.leadership.has_unrecorded_lag() {
             // Every entry records it.
             expire_once(&inner).await;
         }
         let Some(now_ms) = inner.leadership.stamp_ms() else { continue };
         let early_ms = if defect!(HISTORY_CUT_SHORT) { 3_600_000 } else { 0 };
-        let Some(revision) = inner.reader.compactable(now_ms + early_ms) else { continue };
+        let mut revision = inner.reader.compactable(now_ms + early_ms);
+        if is_too_large {
+            revision = revision.max(Box::pin(compactable_to_size(&inner, now_ms)).await);
+        }
+        let Some(revision) = revision else { continue };
         let command = Command::single(Compact { revision: revision.0 });
         let deadline = Deadline::after(PROPOSAL_MAX);
         let proposed = Box::pin(inner.proposer.submit(&command, deadline)).await;
@@ -228,6 +238,14 @@ pub(crate) async fn compact(inner: Arc<ReplicaState>) {
             tracing::debug!(range = %inner.options.range, %error, "compact refused");
         }
     }
+}
+
+/// Returns the revision that shortens the history to the size that was last demanded.
+async fn compactable_to_size(inner: &Arc<ReplicaState>, now_ms: u64) -> Option<Revision> {
+    let bytes = inner.progress.history_bytes_max.load(Ordering::Relaxed);
+    let replica = inner.clone();
+    let find = move || replica.state.with(|state| state.compactable_to_size(bytes, now_ms));
+    inner.pool.run(find).await.ok()?.ok()?
 }
 
 /// Purges log that is durable and that no replica needs, on leader and followers alike.

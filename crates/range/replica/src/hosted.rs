@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use holdfast_env::defect;
 use holdfast_journal::{GroupId, Journal};
-use holdfast_kv::{LiveData, RangeConfig};
+use holdfast_kv::{LiveData, RangeConfig, RetainedData};
 use holdfast_lsm::{Engine, Stats};
 use holdfast_model::{NodeId, RangeDescriptor, ReplicaId, Span, position, smaller_half_milli};
 use holdfast_runtime::BoxFuture;
@@ -145,21 +145,22 @@ impl HostedReplica {
         })
     }
 
-    /// Returns the span, and the data in it that counts towards the quota of the keyspace; `None`
+    /// Returns the span, and the data in it that counts towards the quotas of the keyspace; `None`
     /// if the replica is empty.
     ///
     /// Until the live data is counted, the size of the files stands in for it, with a key count of
     /// 0. Files that hold only tombstones do not count: the last tombstones stay until the next
     /// write, which the quota would refuse.
-    pub fn counted(&self) -> Option<(Span, LiveData)> {
+    pub fn counted(&self) -> Option<(Span, RetainedData)> {
         if let Some(counted) = self.replica.reader().counted() {
-            return Some((counted.span, counted.live));
+            return Some((counted.span, counted.retained()));
         }
         let span = self.range_config()?.span;
         let stats = self.engine.stats();
         let counted = u128::from(stats.held_bytes().saturating_sub(stats.deletion_bytes));
         let own = counted * u128::from(own_bytes(&stats)) / u128::from(stats.held_bytes().max(1));
-        Some((span, LiveData { keys: 0, bytes: u64::try_from(own).unwrap_or(u64::MAX) }))
+        let live = LiveData { keys: 0, bytes: u64::try_from(own).unwrap_or(u64::MAX) };
+        Some((span, RetainedData { live, ..RetainedData::default() }))
     }
 
     /// Sets whether the space of dead data has to be reclaimed soon. Never waits for a disk.

@@ -179,17 +179,8 @@ pub enum ApiError {
     #[error("{} too full for an import; add disk space or nodes", disks_of(.0))]
     NoSpaceForImport(Vec<NodeId>),
     /// The keyspace has used up its quota; reads and deletes still work.
-    #[error(
-        "keyspace {keyspace:?} has reached its quota: it uses {used} of {quota} {unit}; only \
-         deletes are accepted"
-    )]
-    QuotaUsedUp {
-        keyspace: String,
-        quota: u64,
-        used: u64,
-        /// The unit of both: bytes or keys.
-        unit: &'static str,
-    },
+    #[error("keyspace {keyspace:?} has reached its quota: {reason}")]
+    QuotaUsedUp { keyspace: String, quota: u64, reason: String },
     /// This node does not lead the range; nothing was proposed.
     #[error("{range} is not led by this node{NOT_PROPOSED}")]
     NotLeader { range: String, leader: LeaderHint },

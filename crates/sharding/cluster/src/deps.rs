@@ -33,11 +33,12 @@ use holdfast_model::{ClusterId, NodeId, RangeId, ReplicaId, Splits, StoreId, mil
 use holdfast_placement::Traffic;
 use holdfast_replica::{GroupId, HostedReplica};
 use holdfast_runtime::Pool;
+use holdfast_runtime::account::Accounts;
 use holdfast_wire::peer::v1::{
     CreateReplicaRequest, CutStepRequest, CutStepResponse, DigestRequest, DigestResponse,
     FoundRequest as BootstrapRequest, FoundResponse as BootstrapResponse, HandshakeResponse,
-    JoinRequest, JoinResponse, NodeReport, RangeSize, ReadMapRequest, ReportRequest, Room,
-    TransferLeadershipRequest, TransferLeadershipResponse,
+    JoinRequest, JoinResponse, NodeReport, OverQuota, RangeSize, ReadMapRequest, ReportRequest,
+    Room, TransferLeadershipRequest, TransferLeadershipResponse,
 };
 use holdfast_wire::peer::v1::{
     Delays, EmptyRange, EntryId, ForcedRange, RecoverRequest, RecoverResponse, RecoveryRecord,
@@ -78,6 +79,8 @@ pub struct SystemDeps {
     pub map: Arc<MapCache>,
     /// Threads that may wait for a disk.
     pub pool: Pool,
+    /// The accounts in which the retained bytes of keyspaces are recorded.
+    pub accounts: Accounts,
     /// Whether leaders are moved to spread them.
     pub balance_leaders: bool,
     /// Time for which a node must be unreachable before its replicas are re-created elsewhere.
@@ -466,6 +469,13 @@ pub trait PeerTransport: Send + Sync + 'static {
 
     /// Sets the sizes of the ranges led here, which the other nodes get with their next request.
     fn publish_sizes(&self, sizes: Vec<RangeSize>);
+
+    /// The keyspaces that have to yield disk space on the other nodes that respond.
+    fn over_quota(&self) -> Vec<OverQuota>;
+
+    /// Sets the keyspaces that have to yield disk space here, which the other nodes get with this
+    /// node's next ping.
+    fn publish_over_quota(&self, keyspaces: Vec<OverQuota>);
 
     /// Asks the node at `address` for its identity, without joining anything.
     fn probe<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<HandshakeResponse, String>>;

@@ -97,7 +97,7 @@ impl RangeUpkeep {
     async fn round(&mut self) {
         // These come first: the later steps may write to ranges that refuse writes now. A range
         // refuses writes that add data if its quota or its disk space is used up.
-        self.quotas.enforce_space_limits();
+        self.quotas.round();
         self.evacuation.evacuate().await;
         let records = self.context.system_range.load();
         self.quarantine.enforce(&records).await;

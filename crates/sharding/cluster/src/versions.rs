@@ -19,7 +19,7 @@
 //! | 4 | 2 | one record with all users of the cluster; limits of keyspaces besides their quota |
 //! | 5 | 3 | splits; a record per user and role; users of locks and leases; LSM table format 3 |
 //! | 6 | 4 | authentication at bootstrap; history of recoveries; backup status; tenants |
-//! | 7 | 5 | the operator's preferences for leaders; the owner of each keyspace |
+//! | 7 | 5 | the operator's preferences for leaders; owners of keyspaces; retained bytes |
 //!
 //! A *tenant* is a customer with an etcd keyspace and its own CA, and is that keyspace's *owner*. A
 //! *recovery* rebuilds ranges that have lost their majority. *Placement* is the choice of nodes for
@@ -86,6 +86,8 @@ pub(crate) const OWNERS: u32 = 7;
 /// The first version in which range 0 records when backups began, so that a cluster can tell that
 /// it was rolled back to before one.
 pub(crate) const BEGUN_BACKUPS: u32 = 7;
+/// The first version in which keyspaces have a quota on their retained bytes.
+pub(crate) const RETAINED_QUOTAS: u32 = 7;
 /// The first version in which ranges split.
 pub(crate) const SPLITS: u32 = 5;
 /// The first version with apply version 4, whose session limits and quotas allow for splits.

@@ -118,6 +118,11 @@ impl Stats {
         self.held_bytes().saturating_sub(self.foreign_bytes) + self.foreign_own_bytes
     }
 
+    /// Returns the part of [`Stats::own_bytes`] that is on disk.
+    pub fn own_file_bytes(&self) -> u64 {
+        self.own_bytes().saturating_sub(self.memtable_bytes)
+    }
+
     pub(crate) fn of(tree: &Tree) -> Self {
         let state = tree.state.load();
         let version = &state.version;

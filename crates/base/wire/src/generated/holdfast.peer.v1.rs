@@ -948,6 +948,11 @@ pub struct RangeSize {
     /// The end of the span that was measured. Nodes of version 0.2.0 and older leave it out.
     #[prost(fixed64, optional, tag = "4")]
     pub span_end: ::core::option::Option<u64>,
+    /// The rest of the retained data. Nodes before version 0.4.0 leave it out.
+    #[prost(uint64, tag = "5")]
+    pub lease_bytes: u64,
+    #[prost(uint64, tag = "6")]
+    pub history_bytes: u64,
 }
 /// A client port, and the keyspace of calls there that name none.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1000,6 +1005,19 @@ pub struct Frame {
     /// Sent like `reach`, but not in every frame; absent = unchanged. From version 0.4.0 on.
     #[prost(message, optional, tag = "17")]
     pub rate_demands: ::core::option::Option<RateDemands>,
+    /// The keyspaces that have to yield space on the sender's disk; sent together with `reach`.
+    #[prost(message, repeated, tag = "18")]
+    pub over_quota: ::prost::alloc::vec::Vec<OverQuota>,
+}
+/// A keyspace that occupies more than its quota while a disk is low on space. Its leaders shorten an
+/// automatic history.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OverQuota {
+    #[prost(uint64, tag = "1")]
+    pub keyspace_id: u64,
+    /// Whether they also reject writes that add data.
+    #[prost(bool, tag = "2")]
+    pub rejects_writes: bool,
 }
 /// The sender's use of the keyspaces with a rate limit, by which nodes divide those limits.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -2911,6 +2911,11 @@ pub struct KeyspaceLimits {
     /// The maximum number of open watches on each node.
     #[prost(uint64, optional, tag = "6")]
     pub watches: ::core::option::Option<u64>,
+    /// The maximum total size of the live data, the history and the leases. An automatic history is
+    /// shortened to stay below it; otherwise it is enforced in the same way as `quota_bytes`. While it
+    /// equals `quota_bytes`, it changes together with that. It requires cluster version 7.
+    #[prost(uint64, optional, tag = "7")]
+    pub retained_bytes: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MapRequest {

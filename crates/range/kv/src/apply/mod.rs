@@ -271,6 +271,7 @@ impl<'a> Applier<'a> {
         let point = ReadPoint { revision, index: last.index, clock_ms };
         let mut tally = self.tally;
         self.buffer.count_changes(&mut tally)?;
+        tally.history.compact(self.compacted);
         let version = self.sessions.apply_version;
         let record =
             applied_record(&mut self.buffer.arena, last, point, self.lag_ms, &tally, version);

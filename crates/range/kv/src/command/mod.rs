@@ -116,6 +116,9 @@ pub const STALE_LOCKS_APPLY_VERSION: u32 = 5;
 /// one leader in one term. They serve to detect diverged replicas.
 pub(crate) const RUNS_APPLY_VERSION: u32 = 5;
 
+/// The first apply version in which a range stores the size of its leases and its history.
+pub(crate) const RETAINED_APPLY_VERSION: u32 = 5;
+
 /// The bit of [`Command::epoch`] that marks a [recall](Command::recall_at): a retry that is never
 /// executed, and only returns the results that its session has stored. No range reaches such an
 /// epoch, so code that does not look for the bit refuses the command instead of executing it.

@@ -34,7 +34,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use holdfast_env::lock::Mutex;
 use holdfast_lsm::{Cached, Engine, Family, IsWanted, ReadPoint, Record};
-use holdfast_model::{LogIndex, RangeEpoch, Revision, Span};
+use holdfast_model::{History, LogIndex, RangeEpoch, Revision, Span};
 
 pub use backup::{BACKUP_PAGE_BYTES_MAX, BackupPage, BackupPart, BackupRequest};
 pub use coordination::LeaseInfo;
@@ -50,6 +50,7 @@ use crate::apply::compactable;
 use crate::auth::AuthStore;
 use crate::backup_state::BackupState;
 use crate::command::EtcdAlarmKind;
+use crate::command::RETAINED_APPLY_VERSION;
 use crate::deletion_times::DeletionTimes;
 use crate::foreign::is_owned;
 use crate::progress::with_first_revision;
@@ -102,6 +103,16 @@ pub(crate) struct RangeMetadata {
 const NEVER: LogIndex = LogIndex(u64::MAX);
 
 impl RangeMetadata {
+    /// Returns the newest revision up to `wanted` to which the leader may compact by itself at
+    /// range time `now_ms`, if that drops anything.
+    pub fn compactable_upto(&self, wanted: Revision, now_ms: u64) -> Option<Revision> {
+        if self.backup.is_suspended || self.config?.history == History::Manual {
+            return None;
+        }
+        let retained = self.transactions.oldest_retained_revision(now_ms).unwrap_or(wanted);
+        Some(wanted.min(retained)).filter(|revision| *revision > self.compacted.max(Revision(1)))
+    }
+
     /// Returns the placeholder that makes all reads fail while a snapshot replaces the state.
     pub fn withdrawn() -> Self {
         Self { since: NEVER, ..Self::default() }
@@ -314,11 +325,15 @@ impl Reader {
     }
 
     /// Whether a quota needs the live data to be counted: its exact size is unknown, or would be
-    /// after a split.
+    /// after a split, or an earlier release has left the leases out.
     pub fn needs_live_count(&self) -> bool {
-        let may_split = self.range_config().is_some_and(|config| config.may_split);
+        let config = self.range_config();
+        let may_split = config.is_some_and(|config| config.may_split);
+        let stores_leases = config.is_some_and(|it| it.apply_version >= RETAINED_APPLY_VERSION);
         let needed = if may_split { Precision::Halves } else { Precision::Total };
-        self.counted().is_none_or(|counted| counted.precision < needed)
+        self.counted().is_none_or(|counted| {
+            counted.precision < needed || stores_leases && counted.lease_bytes.is_none()
+        })
     }
 
     /// Returns the raised alarms, by kind and member.
@@ -370,12 +385,10 @@ impl Reader {
     pub fn compactable(&self, now_ms: u64) -> Option<Revision> {
         let point = self.point();
         let metadata = self.shared.metadata.load();
-        let history = metadata.config.filter(|_| !metadata.backup.is_suspended)?.history;
+        let history = metadata.config?.history;
         let allowed =
             compactable(history, &metadata.revision_samples, point, metadata.compacted, now_ms)?;
-        let retained = metadata.transactions.oldest_retained_revision(now_ms).unwrap_or(allowed);
-        Some(allowed.min(retained))
-            .filter(|revision| *revision > metadata.compacted.max(Revision(1)))
+        metadata.compactable_upto(allowed, now_ms)
     }
 
     /// Returns the entry of `key`.

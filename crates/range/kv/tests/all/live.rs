@@ -4,8 +4,8 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use holdfast_kv::command::{
-    Command, Delete, DeleteRange, EtcdDelete, EtcdOperation, EtcdPut, EtcdTxn, Expire, Increment,
-    LeaseGrant, LeaseRevoke, Operation, Put, Txn, TxnOperation,
+    Command, Compact, Delete, DeleteRange, EtcdDelete, EtcdOperation, EtcdPut, EtcdTxn, Expire,
+    Increment, LeaseGrant, LeaseRevoke, Operation, Put, Txn, TxnOperation,
 };
 use holdfast_kv::{At, LiveData, Outcome};
 use holdfast_lsm::Family;
@@ -27,6 +27,30 @@ fn scanned(world: &World) -> LiveData {
         live.bytes += (key.len() + record.value.len()) as u64;
     }
     live
+}
+
+#[test]
+fn leases_and_history_are_counted_until_they_are_revoked_and_compacted() {
+    let mut world = World::new();
+    world.one(LeaseGrant::new(1, 600_000));
+    count(&mut world);
+    let retained = |world: &World| world.reader().counted().expect("a count").retained();
+    let lease_bytes = retained(&world).lease_bytes;
+    assert!(lease_bytes > 0);
+    world.one(LeaseGrant::new(2, 600_000));
+    world.one(put("plain", 0, 0));
+    let version_bytes = retained(&world).live.bytes;
+    assert_eq!(retained(&world).bytes(), 2 * lease_bytes + version_bytes);
+    for _ in 0..3 {
+        world.one(put("plain", 0, 0));
+    }
+    world.one(LeaseRevoke { id: 1 });
+    assert_eq!(retained(&world).bytes(), lease_bytes + 4 * version_bytes);
+    let newest = world.reader().point().revision.0;
+    world.one(Compact { revision: newest - 1 });
+    assert_eq!(retained(&world).history_bytes, version_bytes);
+    world.one(Compact { revision: newest });
+    assert_eq!(retained(&world).bytes(), lease_bytes + version_bytes);
 }
 
 /// Counts the live data in small steps.

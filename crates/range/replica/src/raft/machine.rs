@@ -135,6 +135,9 @@ pub(crate) struct ApplyProgress {
     looked_up: watch::Sender<()>,
     /// Notified when a read waits for the range clock to advance.
     pub(crate) clock_wanted: Notify,
+    /// Notified when the history has to be shortened to `history_bytes_max`.
+    pub(crate) history_too_large: Notify,
+    pub(crate) history_bytes_max: AtomicU64,
     /// The request, if any, to capture the state after one entry for a comparison of replicas.
     pub(crate) captures: Captures,
     /// The requests that wait for the locks of transactions.
@@ -161,6 +164,8 @@ impl ApplyProgress {
             due_earlier: Notify::new(),
             looked_up: watch::Sender::new(()),
             clock_wanted: Notify::new(),
+            history_too_large: Notify::new(),
+            history_bytes_max: AtomicU64::new(u64::MAX),
             captures: Captures::default(),
             contention: Arc::default(),
             seed_wait: SeedWait::default(),

@@ -208,12 +208,11 @@ impl Service {
         let no_leader = (!keyspace.has_leader).then(|| EtcdError::NoLeader.to_string());
         let errors = no_leader.into_iter().chain(alarms.iter().map(alarm_text)).collect();
         let replica = self.gateway.member_figures(&context.keyspace).unwrap_or_default();
-        let bytes = i64::try_from(replica.stored_bytes).unwrap_or(i64::MAX);
+        let usage = keyspace.usage.unwrap_or_default();
+        let (bytes, quota) = replica.database_size(usage.quota_bytes, usage.quota_retained_bytes);
         // Without a quota: the size at which writes are rejected if nothing else fills the disk.
-        let quota = match keyspace.usage.filter(|usage| usage.quota_bytes > 0) {
-            Some(usage) => i64::try_from(usage.quota_bytes).unwrap_or(i64::MAX),
-            None => bytes.saturating_add_unsigned(self.gateway.disk_figures().room_bytes),
-        };
+        let quota = quota.unwrap_or(bytes.saturating_add(self.gateway.disk_figures().room_bytes));
+        let [bytes, quota] = [bytes, quota].map(|size| i64::try_from(size).unwrap_or(i64::MAX));
         Ok(StatusResponse {
             header: Some(self.response_builder(context).header(&header)),
             version: self.version().to_owned(),

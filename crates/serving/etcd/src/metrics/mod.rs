@@ -85,7 +85,9 @@ pub(crate) fn render(gateway: &Gateway, options: &Options, scope: &Scope) -> Str
             is_member = true;
             links.extend(member.peers.keys().filter_map(|node| host.links.get_key_value(node)));
             replication(&mut page, &labels, member);
-            storage(&mut page, &labels, member, keyspace.quota_bytes);
+            let quota_retained = map.request_limits(keyspace.id).retained_bytes.unwrap_or(0);
+            let size = member.database_size(keyspace.quota_bytes, quota_retained);
+            storage(&mut page, &labels, member, size);
         }
         let activity = gateway.activities().get(keyspace.id).unwrap_or_default();
         clients(&mut page, &labels, &activity, watches.get(&keyspace.id).copied().unwrap_or(0));
@@ -143,7 +145,12 @@ fn replication(page: &mut Page, labels: &Labels, member: &MemberFigures) {
     }
 }
 
-fn storage(page: &mut Page, labels: &Labels, member: &MemberFigures, quota_bytes: u64) {
+fn storage(
+    page: &mut Page,
+    labels: &Labels,
+    member: &MemberFigures,
+    (bytes, quota): (u64, Option<u64>),
+) {
     page.gauge("etcd_debugging_mvcc_current_revision", "Revision of the replica")
         .set(labels, member.revision.0);
     page.gauge("etcd_debugging_mvcc_compact_revision", "Oldest readable revision")
@@ -151,15 +158,11 @@ fn storage(page: &mut Page, labels: &Labels, member: &MemberFigures, quota_bytes
     if let Some(live) = member.live {
         page.gauge("etcd_debugging_mvcc_keys_total", "Number of keys").set(labels, live.keys);
     }
-    let mut bytes = member.stored_bytes;
-    if quota_bytes > 0 {
-        page.gauge("etcd_server_quota_backend_bytes", "Byte quota").set(labels, quota_bytes);
-        // Alerts divide the size by the quota, which counts neither history nor unused space.
-        let Some(live) = member.live else { return };
-        bytes = live.bytes;
+    if let Some(quota) = quota {
+        page.gauge("etcd_server_quota_backend_bytes", "Byte quota").set(labels, quota);
     }
     for name in ["etcd_mvcc_db_total_size_in_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes"] {
-        page.gauge(name, "Size that the quota counts, or else the stored size").set(labels, bytes);
+        page.gauge(name, "Retained size, or the stored size without a quota").set(labels, bytes);
     }
 }
 

@@ -303,3 +303,39 @@ async fn a_snapshot_beyond_the_rate_takes_longer_and_is_whole() {
     assert_eq!(keys_in(&snapshot(&mut client).await).len(), 4);
     running.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rewriting_one_key_reaches_the_quota_on_retained_bytes_until_a_compaction() {
+    let running = Running::start().await;
+    let mut client = MaintenanceClient::new(running.channel().await);
+    let mut kv = running.kv().await;
+    let request = AlterKeyspaceRequest {
+        name: "etcd".to_owned(),
+        quota_bytes: Some(50_000),
+        limits: Some(KeyspaceLimits { retained_bytes: Some(50_000), ..Default::default() }),
+        ..Default::default()
+    };
+    soon(ClusterClient::new(running.channel().await).alter_keyspace(request)).await.unwrap();
+    // Equal quotas change together.
+    set_quota(&running, 300_000).await;
+    let value = "x".repeat(20_000);
+    // Until the keys are counted, the size of the files may cause a rejection.
+    until(false, async || {
+        let status = client.status(StatusRequest {}).await?.into_inner();
+        let is_counted = status.db_size_quota == 300_000 && status.errors.is_empty();
+        let is_counted = is_counted && running.node.status().replicas.iter().any(|r| r.is_counted);
+        is_counted.then_some(()).ok_or(Status::internal("not counted"))
+    })
+    .await;
+    let refused = until(true, async || kv.put(put_request("a", &value)).await).await.unwrap();
+    assert_eq!(refused.message(), "etcdserver: mvcc: database space exceeded");
+    let status = soon(client.status(StatusRequest {})).await.unwrap().into_inner();
+    assert_eq!((status.db_size_quota, status.errors.len()), (300_000, 1));
+    assert!(status.db_size >= 300_000, "{status:?}");
+    let revision = status.header.unwrap().revision;
+    soon(kv.compact(CompactionRequest { revision, physical: false })).await.unwrap();
+    soon(kv.put(put_request("b", "1"))).await.expect("a compaction frees the quota at once");
+    let status = soon(client.status(StatusRequest {})).await.unwrap().into_inner();
+    assert!((20_000..21_000).contains(&status.db_size), "{status:?}");
+    running.stop().await;
+}

@@ -113,6 +113,7 @@ pub(super) fn system(
     };
     let encryption = resources.platform.encryption.clone();
     let system = System::new(SystemDeps {
+        accounts: resources.accounts.clone(),
         clock: transport.clock().clone(),
         entropy: environment.entropy.clone(),
         files: Arc::new(files),

@@ -354,6 +354,12 @@ impl MetricSources {
         gauges("keyspace_quota_keys", "Key quota of the keyspace", |one| {
             [one.usage.quota_keys; 2]
         })?;
+        let help = "Quota of the keyspace on its live data, history and leases";
+        gauges("keyspace_quota_retained_bytes", help, |one| [one.usage.quota_retained_bytes; 2])?;
+        let help = "Used part of that quota, without a history that is shortened automatically";
+        gauges("keyspace_quota_retained_used_bytes", help, |one| {
+            [one.usage.quota_retained_bytes, one.usage.fixed_bytes()]
+        })?;
         let help = "Cluster-wide rate limit of the keyspace in operations per second";
         gauges("keyspace_rate_operations", help, |one| [one.limits.operations_per_second; 2])?;
         let help = "Cluster-wide rate limit of the keyspace in key and value bytes per second";

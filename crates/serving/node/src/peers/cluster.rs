@@ -17,7 +17,7 @@ use holdfast_cluster::{
 use holdfast_model::{NodeId, RangeId};
 use holdfast_wire::peer::v1::{
     CreateReplicaRequest, CutStepRequest, CutStepResponse, DigestRequest, FoundRequest,
-    FoundResponse, HandshakeResponse, JoinRequest, JoinResponse, NodeReport, RangeSize,
+    FoundResponse, HandshakeResponse, JoinRequest, JoinResponse, NodeReport, OverQuota, RangeSize,
     ReadMapRequest, ReportRequest, Room, TransferLeadershipRequest, TransferLeadershipResponse,
 };
 use holdfast_wire::peer::v1::{Delays, RecoverRequest, RecoverResponse};
@@ -136,6 +136,14 @@ impl PeerTransport for Transport {
     /// Sets the sizes of the ranges led here, which peers get with their next request.
     fn publish_sizes(&self, sizes: Vec<RangeSize>) {
         self.publish_sizes(sizes);
+    }
+
+    fn over_quota(&self) -> Vec<OverQuota> {
+        self.over_quota()
+    }
+
+    fn publish_over_quota(&self, keyspaces: Vec<OverQuota>) {
+        self.inner.over_quota.store(keyspaces.into());
     }
 
     /// Asks the node at `address` for its identity, without joining its cluster.

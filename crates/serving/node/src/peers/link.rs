@@ -21,7 +21,9 @@ use holdfast_replica::PeerError;
 use holdfast_runtime::{Backoff, jitter};
 use holdfast_wire::peer::v1::hello::Class;
 use holdfast_wire::peer::v1::peer_client::PeerClient;
-use holdfast_wire::peer::v1::{Frame, Hello, KeyspacePort, RangeSize, RateDemand, Reach, Room};
+use holdfast_wire::peer::v1::{
+    Frame, Hello, KeyspacePort, OverQuota, RangeSize, RateDemand, Reach, Room,
+};
 use tokio::sync::{Notify, oneshot, watch};
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
@@ -98,6 +100,8 @@ pub(super) struct PeerNode {
     pub(super) ports: Mutex<Vec<KeyspacePort>>,
     /// The sizes of the ranges that it leads and that count towards a quota, as last reported.
     pub(super) sizes: Mutex<Vec<RangeSize>>,
+    /// The keyspaces that have to yield space on its disk, as last reported.
+    pub(super) over_quota: Mutex<Vec<OverQuota>>,
     /// The revision of its copy of the cluster map, as last reported.
     pub(super) map_revision: AtomicU64,
     /// The number of times that it stopped responding. Requests in flight watch this to fail early.
@@ -377,6 +381,7 @@ pub(super) async fn read(
                     node.disk_hangs.store(frame.disk_hangs, Ordering::Relaxed);
                     node.flushes_fail.store(frame.flushes_fail, Ordering::Relaxed);
                     *node.reach.lock() = frame.reach.take();
+                    *node.over_quota.lock() = std::mem::take(&mut frame.over_quota);
                     // A new stream begins without demands.
                     if frame.hello.is_some() || frame.rate_demands.is_some() {
                         let demands = frame.rate_demands.take().unwrap_or_default();

@@ -193,6 +193,7 @@ impl Reporter {
 
     fn add_to(&mut self, frame: &mut wire::Frame) {
         frame.reach = Some(self.inner.own_reach());
+        frame.over_quota = self.inner.over_quota.load().to_vec();
         let now = self.inner.clock.monotonic();
         if now < self.demands_due {
             return;

@@ -46,7 +46,9 @@ use crate::system_range::layout::{self, Records, Versioned};
 use crate::system_range::store::{SystemStore, at_revision, put_step};
 use crate::system_range::transaction::Transaction;
 use crate::system_range::{ATTEMPTS_MAX, POLL, TOO_MANY_CONFLICTS, decode};
-use crate::versions::{LIMITS, MOVES, OLD_VERSION, OLDEST, OWNERS, QUOTAS, REQUEST_LIMITS, SPLITS};
+use crate::versions::{
+    LIMITS, MOVES, OLD_VERSION, OLDEST, OWNERS, QUOTAS, REQUEST_LIMITS, RETAINED_QUOTAS, SPLITS,
+};
 
 pub(crate) use creation::ReplicaCreator;
 pub(crate) use reconciler::KeyspaceReconciler;
@@ -181,6 +183,9 @@ impl Keyspaces {
         deadline: Deadline,
     ) -> Result<(), ApiError> {
         let (what, needed) = match with_limits(None, limits) {
+            Some(set) if set.retained_bytes.is_some() => {
+                ("a quota on retained bytes", RETAINED_QUOTAS)
+            }
             Some(set) if RequestLimits::from(set) != RequestLimits::default() => {
                 ("a limit of transaction operations, deleted keys or watches", REQUEST_LIMITS)
             }
@@ -338,8 +343,7 @@ impl Keyspaces {
             let keyspace = record.keyspace.get_or_insert_default();
             check_kind(keyspace.kind(), request.limits)?;
             keyspace.history = request.history.or(keyspace.history);
-            keyspace.quota_bytes = request.quota_bytes.unwrap_or(keyspace.quota_bytes);
-            keyspace.limits = with_limits(keyspace.limits, request.limits);
+            alter_limits(keyspace, request);
             splitting::alter(keyspace, request, &records)?;
             if request.disown {
                 disown(keyspace, &records)?;
@@ -421,6 +425,19 @@ fn disown(keyspace: &mut v1::Keyspace, records: &Records) -> Result<(), ApiError
     }
 }
 
+/// Changes the quotas and limits that `request` names. Equal quotas on live and on retained bytes
+/// act as one, or raising the first would have no effect.
+fn alter_limits(keyspace: &mut v1::Keyspace, request: &v1::AlterKeyspaceRequest) {
+    if let Some(quota_bytes) = request.quota_bytes {
+        let retained = keyspace.limits.as_mut().and_then(|limits| limits.retained_bytes.as_mut());
+        if let Some(retained) = retained.filter(|bytes| **bytes == keyspace.quota_bytes) {
+            *retained = quota_bytes;
+        }
+        keyspace.quota_bytes = quota_bytes;
+    }
+    keyspace.limits = with_limits(keyspace.limits, request.limits);
+}
+
 /// Returns the limits in `old` with those that `change` names, 0 being none; `None` if nothing is
 /// limited then.
 fn with_limits(
@@ -437,6 +454,7 @@ fn with_limits(
         transaction_operations: limit(|limits| limits.transaction_operations),
         deleted_keys: limit(|limits| limits.deleted_keys),
         watches: limit(|limits| limits.watches),
+        retained_bytes: limit(|limits| limits.retained_bytes),
     };
     (limits != v1::KeyspaceLimits::default()).then_some(limits)
 }

@@ -203,6 +203,8 @@ impl PeerTransport for Network {
         is_reached() -> bool;
         sizes() -> BTreeMap<RangeId, wire::RangeSize>;
         publish_sizes(Vec<wire::RangeSize>);
+        over_quota() -> Vec<wire::OverQuota>;
+        publish_over_quota(Vec<wire::OverQuota>);
         bootstrap(&str, wire::FoundRequest) -> PendingResponse<wire::FoundResponse>;
         report(NodeId, wire::ReportRequest) -> PendingResponse<wire::NodeReport>;
         status(NodeId, wire::ReportRequest) -> PendingResponse<holdfast_wire::v1::StatusResponse>;

@@ -49,6 +49,7 @@ fn started(files: Arc<Files>, network: Arc<Network>) -> Arc<System> {
 /// Like [`started`], with the disk that `local` describes.
 fn started_with(files: Arc<Files>, network: Arc<Network>, local: Arc<NoReplicas>) -> Arc<System> {
     let system = System::new(SystemDeps {
+        accounts: holdfast_runtime::account::Accounts::default(),
         clock: Arc::new(SimClock::new(SimTime::new())),
         entropy: Arc::new(SimEntropy::new(1)),
         files,

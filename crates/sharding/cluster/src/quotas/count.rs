@@ -47,7 +47,7 @@ impl LiveDataCounter {
         let map = self.context.map.load();
         let if_wrong = |hosted: &Arc<HostedReplica>| {
             // Whether a keyspace has a quota is not known before it is in the map.
-            let has_quota = map.keyspace_with_id(hosted.range.keyspace)?.has_quota();
+            let has_quota = map.has_quota(map.keyspace_with_id(hosted.range.keyspace)?);
             let reader = hosted.replica.reader();
             // `needs_live_count`: the exact size is unknown, or would be after a split. `counted`
             // returns any count, even an estimate, and `live` only an exact one.

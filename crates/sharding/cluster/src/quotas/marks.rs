@@ -20,15 +20,19 @@ use super::Quotas;
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Quotas {
-    /// Releases all marks of a range that this node leads, if a voter is short of disk space and
-    /// the marks keep old versions from being removed.
+    /// Releases all marks of a range that this node leads, if a disk is short of space and the
+    /// marks keep old versions from being removed.
     pub(crate) async fn release_marks_if_low_on_space(&self, hosted: &HostedReplica) {
         let reader = hosted.replica.reader();
         let Some(oldest) = reader.kept_marks().iter().map(|mark| mark.revision).min() else {
             return;
         };
         // `fitness` has the reported state of all nodes' disks.
-        let Some(node) = self.context.fitness.voter_short_of_space(hosted) else { return };
+        let node = self.context.fitness.voter_short_of_space(hosted).map(|node| node.0);
+        let usage = self.usage(hosted.range.keyspace).unwrap_or_default();
+        if node.is_none() && !usage.crowds_disk {
+            return;
+        }
         // The marks may begin to retain data later, when history is compacted. That would not wake
         // the control loop, so ask it to call this again.
         self.context.rounds.request_more();
@@ -41,7 +45,7 @@ impl Quotas {
         match hosted.replica.propose(&command, Deadline::after(PROPOSAL_TIMEOUT)).await {
             Ok(_) => tracing::warn!(
                 %range,
-                node = node.0,
+                node,
                 "disk space is low: released the history that was kept for incremental backups; \
                  the next backup of the keyspace is a full one"
             ),

@@ -9,26 +9,40 @@
 //!
 //! A range is one shard of a keyspace, and its *live data* is its current keys and values.
 //!
+//! A second quota limits the *retained data*, which adds the history and the leases. `history.rs`
+//! shortens an automatic history to stay below it. `disk.rs` limits the retained data of any
+//! keyspace with a quota once disk space is low.
+//!
 //! A *round* is one pass of the control loop that measures the keyspaces.
 
 mod count;
+mod disk;
+mod history;
 mod marks;
 mod sizes;
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use holdfast_env::lock::Mutex;
 use holdfast_gateway::api::Usage;
-use holdfast_kv::LiveData;
-use holdfast_model::{ClusterMap, KeyspaceDescriptor, KeyspaceId, KeyspaceLimits, RangeId};
+use holdfast_model::{
+    ClusterMap, History, KeyspaceDescriptor, KeyspaceId, KeyspaceLimits, RangeId,
+};
+use holdfast_replica::HostedReplica;
+use holdfast_runtime::Deadline;
 
+use self::disk::{DiskForecast, Occupant};
 use self::sizes::{LocalSize, SizeSources, SpanSizes};
 use crate::shared::Context;
 
 pub(crate) use count::LiveDataCounter;
+
+/// Shortest time between two updates of the accounts, which sum up the tables of all replicas.
+const ACCOUNTS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A keyspace with limits, as metrics describe it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,6 +66,20 @@ pub struct Quotas {
     sizes: ArcSwap<BTreeMap<KeyspaceId, SpanSizes>>,
     /// Held while keyspaces are measured and the ranges are told to reject or accept writes.
     measuring: Mutex<()>,
+    /// The keyspaces that have to yield space on any node's disk, and whether each rejects writes.
+    over_quota: ArcSwap<BTreeMap<KeyspaceId, bool>>,
+    /// Locked only by rounds, which share this service with requests.
+    round_state: Mutex<RoundState>,
+}
+
+/// The state that is kept from one round to the next.
+#[derive(Default)]
+struct RoundState {
+    forecast: DiskForecast,
+    /// The time at which the accounts are updated next.
+    accounts_due: Option<Deadline>,
+    /// For each keyspace, the time until which a shortened history is not logged again.
+    logged_until: BTreeMap<KeyspaceId, Deadline>,
 }
 
 impl Quotas {
@@ -61,6 +89,8 @@ impl Quotas {
             usages: ArcSwap::default(),
             sizes: ArcSwap::default(),
             measuring: Mutex::default(),
+            over_quota: ArcSwap::default(),
+            round_state: Mutex::default(),
         }
     }
 
@@ -78,7 +108,7 @@ impl Quotas {
             limits: keyspace.limits,
             usage: usages.get(&keyspace.id).copied().unwrap_or_default(),
         };
-        let has_limits = |one: &&KeyspaceDescriptor| one.has_quota() || one.limits.has_rate();
+        let has_limits = |one: &&KeyspaceDescriptor| map.has_quota(one) || one.limits.has_rate();
         map.keyspaces.values().filter(has_limits).map(limited).collect()
     }
 
@@ -96,6 +126,60 @@ impl Quotas {
         }
         self.enforce_space_limits();
         true
+    }
+
+    /// Measures the keyspaces, and enforces their quotas and the limits of the disks.
+    pub(crate) fn round(&self) {
+        let mut state = self.round_state.lock();
+        self.enforce_space_limits();
+        if self.find_over_quota(&mut state.forecast) {
+            self.enforce_space_limits();
+        }
+        self.shorten_histories(&mut state.logged_until);
+        if state.accounts_due.is_none_or(|due| due.has_passed()) {
+            state.accounts_due = Some(Deadline::after(ACCOUNTS_INTERVAL));
+            self.update_accounts();
+        }
+    }
+
+    /// Publishes the keyspaces that have to yield space on this node's disk, and adds those of the
+    /// other nodes. Returns whether the result has changed.
+    fn find_over_quota(&self, forecast: &mut DiskForecast) -> bool {
+        let (hosted, usages) = (self.context.registry.hosted(), self.usages.load());
+        let mut occupants = BTreeMap::new();
+        for replica in hosted.values() {
+            let keyspace = replica.range.keyspace;
+            // Imports have their own threshold of disk space.
+            if let Some(&usage) = usages.get(&keyspace)
+                && !replica.replica.reader().is_suspended()
+            {
+                let new = Occupant { keyspace, usage, replicas: Vec::new() };
+                occupants.entry(keyspace).or_insert(new).replicas.push(replica);
+            }
+        }
+        let occupants: Vec<_> = occupants.into_values().collect();
+        let own = forecast.over_quota(&self.context.registry.disk_status(), &occupants);
+        let mut all = BTreeMap::new();
+        for one in own.iter().chain(&self.context.transport.over_quota()) {
+            *all.entry(KeyspaceId(one.keyspace_id)).or_default() |= one.rejects_writes;
+        }
+        self.context.transport.publish_over_quota(own);
+        *self.over_quota.swap(Arc::new(all.clone())) != all
+    }
+
+    /// Records in each keyspace's account what its replicas on this node retain. Without a quota
+    /// nothing is counted, so that is their size in memory and on disk.
+    fn update_accounts(&self) {
+        let (map, hosted) = (self.context.map.load(), self.context.registry.hosted());
+        let mut totals = BTreeMap::<KeyspaceId, u64>::new();
+        for replica in hosted.values() {
+            let bytes = replica.counted().map_or(0, |(_, size)| size.bytes());
+            *totals.entry(replica.range.keyspace).or_default() += bytes;
+        }
+        for keyspace in map.keyspaces.values().filter(|keyspace| keyspace.id != KeyspaceId(0)) {
+            let bytes = totals.get(&keyspace.id).copied().unwrap_or(0);
+            self.context.accounts.of(&keyspace.name).set_retained_bytes(bytes);
+        }
     }
 
     /// Measures the keyspaces and calls `refuse`, which makes the ranges of those over their quota
@@ -118,7 +202,7 @@ impl Quotas {
     fn measure(&self) -> Usages {
         let map = self.context.map.load();
         let (usages, sizes): (Usages, _) = self.with_sources(|sources| {
-            let limited = map.keyspaces.values().filter(|keyspace| keyspace.has_quota());
+            let limited = map.keyspaces.values().filter(|keyspace| map.has_quota(keyspace));
             let measured = limited.map(|keyspace| {
                 let (usage, sizes) = self.measure_one(&map, keyspace, sources);
                 ((keyspace.id, usage), (keyspace.id, sizes))
@@ -142,12 +226,17 @@ impl Quotas {
     ) -> (Usage, SpanSizes) {
         let mut sizes = self.sizes.load().get(&keyspace.id).cloned().unwrap_or_default();
         let ranges = map.ranges_of(&keyspace.name).unwrap_or_default();
-        let LiveData { keys, bytes } = sizes.measure(&ranges, sources);
+        let size = sizes.measure(&ranges, sources);
+        let is_automatic = keyspace.history != History::Manual;
         let usage = Usage {
             quota_bytes: keyspace.quota_bytes,
             quota_keys: keyspace.limits.keys,
-            used_bytes: bytes,
-            used_keys: keys,
+            used_bytes: size.live.bytes,
+            used_keys: size.live.keys,
+            quota_retained_bytes: map.request_limits(keyspace.id).retained_bytes.unwrap_or(0),
+            retained_bytes: size.bytes(),
+            compactable_bytes: if is_automatic { size.history_bytes } else { 0 },
+            crowds_disk: self.over_quota.load().get(&keyspace.id) == Some(&true),
         };
         (usage, sizes)
     }
@@ -162,6 +251,10 @@ impl Quotas {
         })
     }
 
+    fn yields_disk_space(&self, hosted: &HostedReplica) -> bool {
+        self.over_quota.load().contains_key(&hosted.range.keyspace)
+    }
+
     /// Logs the keyspaces that have reached their quota, or are below it again.
     fn note_changes(&self, before: &Usages, now: &Usages) {
         let map = self.context.map.load();
@@ -169,9 +262,8 @@ impl Quotas {
             let used_up = |usages: &Usages| usages.get(&keyspace.id).and_then(Usage::used_up);
             let name = keyspace.name.as_str();
             match (used_up(before), used_up(now)) {
-                (None, Some((unit, quota, used))) => {
-                    let text = "the keyspace has reached its quota: only deletes are accepted";
-                    tracing::warn!(keyspace = name, quota, used, unit, "{text}");
+                (None, Some(reason)) => {
+                    tracing::warn!(keyspace = name, "the keyspace has reached its quota: {reason}");
                 }
                 (Some(_), None) => tracing::info!(keyspace = name, "writes are accepted again"),
                 _ => {}
@@ -182,7 +274,7 @@ impl Quotas {
     /// Makes the ranges led here reject writes that add data if their keyspace has used up its
     /// quota, or if most of their replicas are out of disk space. Checking only this node's disk
     /// would let the other disks fill to the last byte.
-    pub(crate) fn enforce_space_limits(&self) {
+    fn enforce_space_limits(&self) {
         self.with_usages(|usages| {
             if usages.values().any(Usage::is_used_up) {
                 // Compactions free space without any change that would start a round.
@@ -193,7 +285,7 @@ impl Quotas {
                 let usage = usages.get(&hosted.range.keyspace);
                 let is_used_up = usage.is_some_and(Usage::is_used_up);
                 // Refused writes no longer trigger the compactions that remove dead data.
-                hosted.want_space(is_used_up);
+                hosted.want_space(is_used_up || self.yields_disk_space(hosted));
                 // A keyspace may have been above its quota when it was backed up.
                 let is_limited = is_used_up && !hosted.replica.reader().is_suspended();
                 let has_room = || !is_limited && self.context.fitness.has_disk_space_for(hosted);

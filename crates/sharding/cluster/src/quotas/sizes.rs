@@ -10,11 +10,11 @@
 //! whole span is forgotten.
 //!
 //! A span that has no current measurement, as during an election, keeps its last size. A size
-//! (`LiveData`) is the number and bytes of the newest versions of keys.
+//! (`RetainedData`) has the number and bytes of keys, and the bytes of leases and history.
 
 use std::collections::BTreeMap;
 
-use holdfast_kv::LiveData;
+use holdfast_kv::{LiveData, RetainedData};
 use holdfast_model::{RangeDescriptor, RangeId, Span};
 use holdfast_replica::{HostedReplica, ReplicationState};
 use holdfast_wire::peer::v1::RangeSize;
@@ -23,7 +23,7 @@ use holdfast_wire::peer::v1::RangeSize;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LocalSize {
     span: Span,
-    size: LiveData,
+    size: RetainedData,
     /// Whether it leads, or is a voter whose content is not known to differ from the others.
     /// Otherwise it may still lack most of the data, or its range may have continued without it.
     is_whole: bool,
@@ -39,7 +39,7 @@ pub(super) struct SizeSources<'a> {
 
 /// The last known sizes of the spans of one keyspace.
 #[derive(Clone, Debug, Default)]
-pub(super) struct SpanSizes(BTreeMap<Span, LiveData>);
+pub(super) struct SpanSizes(BTreeMap<Span, RetainedData>);
 
 impl LocalSize {
     pub(super) fn of(hosted: &HostedReplica) -> Option<Self> {
@@ -52,8 +52,9 @@ impl LocalSize {
 
     /// Returns the report for other nodes.
     pub(super) fn report(self, range: RangeId) -> RangeSize {
-        let LiveData { keys, bytes } = self.size;
-        RangeSize { range_id: range.0, bytes, keys, span_end: Some(self.span.end) }
+        let RetainedData { live: LiveData { keys, bytes }, lease_bytes, history_bytes } = self.size;
+        let span_end = Some(self.span.end);
+        RangeSize { range_id: range.0, bytes, keys, span_end, lease_bytes, history_bytes }
     }
 }
 
@@ -64,7 +65,7 @@ impl SpanSizes {
         &mut self,
         ranges: &[&RangeDescriptor],
         sources: &SizeSources<'_>,
-    ) -> LiveData {
+    ) -> RetainedData {
         for range in ranges {
             self.note(range, sources);
             if let Some(child) = &range.child {
@@ -80,9 +81,13 @@ impl SpanSizes {
         let local = (sources.local)(range.id);
         let is_current = local.is_some_and(|local| local.is_whole && range.span.covers(local.span));
         let reported = if is_current { None } else { (sources.reported)(range.id) };
-        let reported = reported.and_then(|RangeSize { keys, bytes, span_end, .. }| {
+        let reported = reported.and_then(|size| {
+            let RangeSize { keys, bytes, span_end, lease_bytes, history_bytes, .. } = size;
             let span = Span::new(range.span.start, span_end.unwrap_or(range.span.end))?;
-            Some((span, LiveData { keys, bytes }))
+            Some((
+                span,
+                RetainedData { live: LiveData { keys, bytes }, lease_bytes, history_bytes },
+            ))
         });
         let local = local.filter(|local| local.is_whole || reported.is_none());
         let sizes = reported.into_iter().chain(local.map(|local| (local.span, local.size)));
@@ -103,7 +108,7 @@ impl SpanSizes {
 
     /// Returns the size of `span`, and whether it includes all of it. `known` has the spans with a
     /// size that begin in it, in order. Forgets the sizes that those of halves have replaced.
-    fn sum(&mut self, span: Span, known: &[Span]) -> (LiveData, bool) {
+    fn sum(&mut self, span: Span, known: &[Span]) -> (RetainedData, bool) {
         let whole = self.0.get(&span).copied();
         let is_divided = known.iter().any(|part| part.width() < span.width());
         let Some((lower, upper)) = span.halves().filter(|_| is_divided) else {
@@ -112,14 +117,26 @@ impl SpanSizes {
         let (below, above) = known.split_at(known.partition_point(|part| part.start < upper.start));
         let (lower, has_lower) = self.sum(lower, below);
         let (upper, has_upper) = self.sum(upper, above);
-        let (keys, bytes) = (lower.keys + upper.keys, lower.bytes + upper.bytes);
+        let total = combine(lower, upper, u64::saturating_add);
         let is_complete = has_lower && has_upper;
         if let Some(whole) = whole.filter(|_| !is_complete) {
             // One half may grow while the other stays unknown.
-            return (LiveData { keys: keys.max(whole.keys), bytes: bytes.max(whole.bytes) }, true);
+            return (combine(total, whole, u64::max), true);
         }
         self.0.remove(&span);
-        (LiveData { keys, bytes }, is_complete)
+        (total, is_complete)
+    }
+}
+
+/// Combines each figure of two sizes.
+fn combine(a: RetainedData, b: RetainedData, by: fn(u64, u64) -> u64) -> RetainedData {
+    RetainedData {
+        live: LiveData {
+            keys: by(a.live.keys, b.live.keys),
+            bytes: by(a.live.bytes, b.live.bytes),
+        },
+        lease_bytes: by(a.lease_bytes, b.lease_bytes),
+        history_bytes: by(a.history_bytes, b.history_bytes),
     }
 }
 
@@ -146,7 +163,9 @@ mod tests {
     }
 
     fn voter(span: Span, keys: u64) -> LocalSize {
-        LocalSize { span, is_whole: true, size: LiveData { keys, bytes: 10 * keys } }
+        let live = LiveData { keys, bytes: 10 * keys };
+        let size = RetainedData { live, lease_bytes: 2 * keys, history_bytes: 3 * keys };
+        LocalSize { span, is_whole: true, size }
     }
 
     /// Returns the number of keys, given the replicas of parent and child here and at the leaders.
@@ -162,8 +181,8 @@ mod tests {
             reported: &|range| Some(leaders[at(range)]?.report(range)),
         };
         let total = sizes.measure(&map.iter().collect::<Vec<_>>(), &sources);
-        assert_eq!(total.bytes, 10 * total.keys);
-        total.keys
+        assert_eq!(total.bytes(), 15 * total.live.keys);
+        total.live.keys
     }
 
     #[test]

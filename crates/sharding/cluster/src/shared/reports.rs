@@ -163,7 +163,7 @@ impl Reporter {
         let (hosted, map) = (self.deps.registry.hosted(), self.deps.map.load());
         let counting = hosted.values().filter(|hosted| {
             let keyspace = map.keyspace_with_id(hosted.range.keyspace);
-            keyspace.is_some_and(|keyspace| keyspace.has_quota())
+            keyspace.is_some_and(|keyspace| map.has_quota(keyspace))
                 && hosted.replica.reader().needs_live_count()
         });
         counting.map(|hosted| hosted.group.range.0).collect()

@@ -26,7 +26,7 @@ use holdfast_kv::{LogPosition, RangeConfig};
 use holdfast_model::{ClusterMap, LogIndex, NodeId, RangeId, Revision};
 use holdfast_replica::{GroupId, HostedReplica, LeaderInfo};
 use holdfast_runtime::Deadline;
-use holdfast_wire::peer::v1::RangeSize;
+use holdfast_wire::peer::v1::{OverQuota, RangeSize};
 
 use super::preferences::STABLE_PERIOD;
 use super::ranking::ObstacleSet;
@@ -70,7 +70,7 @@ impl ReplicaState {
             leader,
             members: hosted.replica.membership_position(),
             config: hosted.range_config(),
-            applied: keyspace.is_some_and(|keyspace| keyspace.has_quota()).then_some(applied),
+            applied: keyspace.is_some_and(|keyspace| map.has_quota(keyspace)).then_some(applied),
         }
     }
 }
@@ -118,6 +118,8 @@ struct Observation {
     nodes: Vec<(ObstacleSet, NodeId)>,
     /// The sizes of ranges led elsewhere, of keyspaces with a quota.
     sizes: BTreeMap<RangeId, RangeSize>,
+    /// The keyspaces that have to yield space on the disks of other nodes.
+    over_quota: Vec<OverQuota>,
 }
 
 /// Decides after each poll whether a round is due.
@@ -182,6 +184,7 @@ impl RoundTimer {
             apply_version: self.context.versions.apply_version(),
             nodes: self.context.fitness.ranking().all(),
             sizes: self.context.transport.sizes(),
+            over_quota: self.context.transport.over_quota(),
         }
     }
 }
@@ -222,6 +225,7 @@ mod tests {
             apply_version: 2,
             nodes: vec![(ObstacleSet::default(), NodeId(1))],
             sizes: BTreeMap::new(),
+            over_quota: Vec::new(),
         }
     }
 

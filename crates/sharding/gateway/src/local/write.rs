@@ -262,10 +262,11 @@ impl Executor {
         }
         let map = self.topology.map.peek();
         let usage = self.topology.local.usage(map.keyspace_of_range(range)?.id)?;
-        let (unit, quota, used) = usage.used_up()?;
+        let used_up = usage.used_up()?;
+        let (limit, quota) = used_up.quota();
         let keyspace = self.topology.keyspace_of_range(range)?;
-        self.observer.limited(&keyspace, unit);
-        Some(ApiError::QuotaUsedUp { keyspace, quota, used, unit })
+        self.observer.limited(&keyspace, limit);
+        Some(ApiError::QuotaUsedUp { keyspace, quota, reason: used_up.to_string() })
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_kv::LiveData;
+use holdfast_kv::{LiveData, RetainedData};
 use holdfast_model::{NodeId, Revision};
 use holdfast_replica::{LogTraffic, Replica, Role};
 
@@ -30,6 +30,8 @@ pub struct MemberFigures {
     pub compacted: Revision,
     /// The data that counts towards a quota; `None` without a quota, and until it is counted.
     pub live: Option<LiveData>,
+    /// The same with leases and history.
+    pub retained: Option<RetainedData>,
     /// Its size in memory and on disk, including old versions of keys.
     pub stored_bytes: u64,
     /// The traffic with the other members.
@@ -68,6 +70,22 @@ pub struct LinkFigures {
 }
 
 impl MemberFigures {
+    /// Returns the size of the keyspace as etcd's database, and the quota on that size, if any. The
+    /// arguments are the keyspace's quotas on live and on retained bytes, 0 being none.
+    pub fn database_size(&self, quota_bytes: u64, quota_retained_bytes: u64) -> (u64, Option<u64>) {
+        let Some(retained) = self.retained.filter(|_| quota_bytes > 0 || quota_retained_bytes > 0)
+        else {
+            let quotas = [quota_bytes, quota_retained_bytes];
+            return (self.stored_bytes, quotas.into_iter().filter(|quota| *quota > 0).min());
+        };
+        let quota = match (quota_bytes, quota_retained_bytes) {
+            (quota, 0) | (0, quota) => quota,
+            // The size at which either one is reached, if the live data grows.
+            (live, all) => all.min(live.saturating_add(retained.bytes() - retained.live.bytes)),
+        };
+        (retained.bytes(), Some(quota))
+    }
+
     pub(crate) fn of(replica: &Replica, stored_bytes: u64) -> Self {
         let status = replica.status();
         let applied_index = status.point.index.0;
@@ -81,6 +99,7 @@ impl MemberFigures {
             revision: status.point.revision,
             compacted: replica.reader().compacted(),
             live: replica.reader().live(),
+            retained: replica.reader().counted().map(|counted| counted.retained()),
             stored_bytes,
             peers: replica.log_traffic(),
         }

@@ -68,16 +68,33 @@ pub struct KeyspaceStatus {
     pub usage: Option<Usage>,
 }
 
-/// The size of the live data in a keyspace with a quota, at most some seconds out of date. Live
-/// data is the newest version of each key.
+/// The size of a keyspace with a quota, at most some seconds out of date. *Live data* is the newest
+/// version of each key. *Retained data* also has the history and the leases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Maximum number of bytes; 0 = no limit.
+    /// Maximum number of bytes of live data; 0 = no limit.
     pub quota_bytes: u64,
     pub used_bytes: u64,
     /// Maximum number of keys; 0 = no limit.
     pub quota_keys: u64,
     pub used_keys: u64,
+    /// Maximum number of bytes of retained data; 0 = no limit.
+    pub quota_retained_bytes: u64,
+    pub retained_bytes: u64,
+    /// The part of `retained_bytes` that is an automatic history, which the cluster can shorten.
+    pub compactable_bytes: u64,
+    /// Whether its writes are rejected because it occupies more than its quota of a disk that is
+    /// low on space.
+    pub crowds_disk: bool,
+}
+
+/// A quota that is used up. It displays as the reason and the remedy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UsedUp {
+    Bytes { quota: u64, used: u64 },
+    Keys { quota: u64, used: u64 },
+    Retained { quota: u64, used: u64 },
+    Disk { quota: u64 },
 }
 
 impl Usage {
@@ -86,11 +103,60 @@ impl Usage {
         self.used_up().is_some()
     }
 
-    /// Returns the unit of the quota that is used up, the quota, and the used part.
-    pub fn used_up(&self) -> Option<(&'static str, u64, u64)> {
-        let bytes = ("bytes", self.quota_bytes, self.used_bytes);
-        let keys = ("keys", self.quota_keys, self.used_keys);
-        [bytes, keys].into_iter().find(|(_, quota, used)| *quota > 0 && used >= quota)
+    /// Returns the quota that is used up.
+    pub fn used_up(&self) -> Option<UsedUp> {
+        let is_reached = |quota, used| quota > 0 && used >= quota;
+        if is_reached(self.quota_bytes, self.used_bytes) {
+            Some(UsedUp::Bytes { quota: self.quota_bytes, used: self.used_bytes })
+        } else if is_reached(self.quota_keys, self.used_keys) {
+            Some(UsedUp::Keys { quota: self.quota_keys, used: self.used_keys })
+        } else if is_reached(self.quota_retained_bytes, self.fixed_bytes()) {
+            Some(UsedUp::Retained { quota: self.quota_retained_bytes, used: self.retained_bytes })
+        } else {
+            self.crowds_disk.then_some(UsedUp::Disk { quota: self.disk_quota_bytes() })
+        }
+    }
+
+    /// Returns the retained bytes that only the keyspace's clients can free.
+    pub fn fixed_bytes(&self) -> u64 {
+        self.retained_bytes.saturating_sub(self.compactable_bytes)
+    }
+
+    /// Returns the bytes that the keyspace may occupy of a disk that is low on space; 0 = no limit.
+    pub fn disk_quota_bytes(&self) -> u64 {
+        if self.quota_bytes > 0 { self.quota_bytes } else { self.quota_retained_bytes }
+    }
+}
+
+impl UsedUp {
+    /// Returns the label of the quota in metrics, and its value.
+    pub fn quota(self) -> (&'static str, u64) {
+        match self {
+            Self::Bytes { quota, .. } => ("bytes", quota),
+            Self::Keys { quota, .. } => ("keys", quota),
+            Self::Retained { quota, .. } => ("retained", quota),
+            Self::Disk { quota } => ("disk", quota),
+        }
+    }
+}
+
+impl std::fmt::Display for UsedUp {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let deletes = "only deletes are accepted";
+        match self {
+            Self::Bytes { quota, used } => write!(f, "it uses {used} of {quota} bytes; {deletes}"),
+            Self::Keys { quota, used } => write!(f, "it uses {used} of {quota} keys; {deletes}"),
+            Self::Retained { quota, used } => write!(
+                f,
+                "it retains {used} of {quota} bytes, with history and leases; compact its history, \
+                 delete data or revoke leases"
+            ),
+            Self::Disk { quota } => write!(
+                f,
+                "it occupies more than {quota} bytes, with history and leases, while disk space is \
+                 low; compact its history, or add disk space"
+            ),
+        }
     }
 }
 
@@ -181,10 +247,11 @@ mod tests {
             quota_keys,
             used_bytes: 100,
             used_keys: 7,
+            ..Usage::default()
         };
         assert!(!usage(0, 0).is_used_up() && !usage(101, 8).is_used_up());
-        assert_eq!(usage(100, 8).used_up(), Some(("bytes", 100, 100)));
-        assert_eq!(usage(101, 5).used_up(), Some(("keys", 5, 7)));
+        assert_eq!(usage(100, 8).used_up(), Some(UsedUp::Bytes { quota: 100, used: 100 }));
+        assert_eq!(usage(101, 5).used_up(), Some(UsedUp::Keys { quota: 5, used: 7 }));
     }
 
     #[test]

@@ -27,7 +27,7 @@ mod observe;
 pub use backup::{BackupPage, Fill, RangeRequest};
 pub use call::{
     ApiResponse, CallContext, Header, HistoryPoint, KeyspaceStatus, ReadOptions, RequiredRole,
-    Staleness, Usage,
+    Staleness, Usage, UsedUp,
 };
 pub use cluster::{Change, ChangeRequest, ChangeResponse, ClusterAdmin};
 pub use coordination::{

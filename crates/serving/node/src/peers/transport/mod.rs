@@ -136,6 +136,8 @@ pub(super) struct TransportState {
     pub(super) ports: OnceLock<Vec<wire::KeyspacePort>>,
     /// The sizes of the ranges led here, of keyspaces with a quota.
     pub(super) sizes: Mutex<Vec<wire::RangeSize>>,
+    /// The keyspaces that have to yield space on this node's disk.
+    pub(super) over_quota: ArcSwap<Vec<wire::OverQuota>>,
     /// The disk and network latencies that this node publishes, by which leaders are placed.
     pub(super) delays: ArcSwap<wire::Delays>,
     pub(super) snapshot_limits: SnapshotLimits,
@@ -323,6 +325,7 @@ impl Transport {
             started_at_ms: millis(clock.monotonic()),
             last_contacts: Mutex::default(),
             pings: AlignedTicker::new(options.ping),
+            over_quota: ArcSwap::default(),
             delays: ArcSwap::default(),
             cluster_clock: Arc::new(ClusterClock::new(clock.clone(), options.clock_offset_max)),
             options,
@@ -398,6 +401,13 @@ impl Transport {
         sizes
     }
 
+    /// Returns the keyspaces that have to yield disk space on the other nodes that respond.
+    pub fn over_quota(&self) -> Vec<wire::OverQuota> {
+        let nodes = self.inner.nodes.load();
+        let responding = nodes.values().filter(|node| node.is_reachable.load(Ordering::Acquire));
+        responding.flat_map(|node| node.over_quota.lock().clone()).collect()
+    }
+
     /// Keeps streams open to `nodes`, except this node and lost ones, and closes all others.
     pub fn set_nodes(&self, nodes: &BTreeMap<NodeId, String>) {
         let _updating = self.inner.nodes_update_lock.lock();
@@ -444,6 +454,7 @@ impl Transport {
             reach: Mutex::default(),
             rate_demands: Mutex::default(),
             ports: Mutex::default(),
+            over_quota: Mutex::default(),
             sizes: Mutex::default(),
             map_revision: AtomicU64::default(),
             outages: watch::Sender::new(0),
