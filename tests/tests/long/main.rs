@@ -41,6 +41,7 @@ mod local;
 mod logs;
 mod lost_volumes;
 mod manual;
+mod memory;
 mod metrics;
 mod minority;
 mod monitoring;

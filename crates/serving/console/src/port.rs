@@ -20,6 +20,8 @@ use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt;
 use futures_util::future::Either;
 use holdfast_gateway::DrainingBody;
+use holdfast_gateway::metered::MeteredBody;
+use holdfast_runtime::account::{ConnectionMemory, RequestMemory};
 use holdfast_runtime::net::{BoxFuture, ConnectionInfo, Listener, Stream};
 use holdfast_runtime::{Stop, Tasks, sleep, timeout};
 use hyper::body::{Frame, Incoming, SizeHint};
@@ -145,18 +147,31 @@ async fn serve_connection(
     at_limit: Arc<Notify>,
 ) -> hyper::Result<()> {
     let connection_info = stream.info();
-    let service = service_fn(move |request: hyper::Request<Incoming>| {
+    let memory = ConnectionMemory::default();
+    let service = service_fn(|request: hyper::Request<Incoming>| {
         // If the request is rejected early, `DrainingBody` still drains its body, so that the
         // client gets the response instead of a connection reset.
         let request = DrainingBody::wrap(request);
-        pages.respond(request.map(|body| Body::new(TimedBody::of(body))), connection_info.clone())
+        let request = request.map(|body| Body::new(TimedBody::of(body)));
+        let response = pages.respond(request, connection_info.clone());
+        // HTTP/1.1 has one request at a time, which is never refused.
+        let memory = memory.begin_request(false).ok();
+        async move {
+            let Ok(response) = RequestMemory::scope(memory.clone(), pin!(response)).await;
+            Ok::<_, Infallible>(response.map(|body| MeteredBody::of_page(body, memory)))
+        }
     });
-    let stream = TokioIo::new(TimedStream { stream, idle_timer: IdleTimer::default() });
+    let stream = TokioIo::new(TimedStream {
+        stream,
+        idle_timer: IdleTimer::default(),
+        memory: memory.clone(),
+    });
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
     let mut connection = pin!(builder.serve_connection(stream, service));
     tokio::select! {
         ended = connection.as_mut() => return ended,
+        () = memory.until_stalled() => return Ok(()),
         () = stop.wanted() => {}
         () = at_limit.notified() => {}
     }
@@ -194,6 +209,7 @@ impl IdleTimer {
 struct TimedStream {
     stream: Stream,
     idle_timer: IdleTimer,
+    memory: ConnectionMemory,
 }
 
 impl AsyncRead for TimedStream {
@@ -213,6 +229,9 @@ impl AsyncWrite for TimedStream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
+        if let Poll::Ready(Ok(count)) = written {
+            self.memory.record_written(count);
+        }
         self.idle_timer.limit(context, written)
     }
 

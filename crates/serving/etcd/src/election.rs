@@ -102,7 +102,8 @@ impl election_server::Election for Service {
             }
         });
         // The stream fails if the keyspace loses its Raft leader, and the caller requires one.
-        Ok(Response::new(self.until_leader_lost(&context, ReceiverStream::new(receiver).boxed())))
+        let leaders = self.until_leader_lost(&context, ReceiverStream::new(receiver).boxed());
+        Ok(holdfast_grpc::Splice::default().encode(leaders))
     }
 
     async fn resign(

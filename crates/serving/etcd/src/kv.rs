@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
 use holdfast_gateway::api::{
-    ApiError, ApiResponse, EtcdRead, Get, GetResult, Header, HeldReservation, Operation,
-    ReadOptions, RequiredRole, Write,
+    ApiError, ApiResponse, EtcdRead, Get, GetResult, Header, Operation, ReadOptions, RequiredRole,
+    Write, try_hold_response,
 };
 use holdfast_kv::command::{Compact, ETCD_DEPTH_MAX, EtcdOperation, EtcdRange, EtcdSort, EtcdTxn};
 use holdfast_kv::{Entry, EtcdOutcome, EtcdResult, Outcome};
@@ -29,7 +29,6 @@ use holdfast_wire::etcd::etcdserverpb::{
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader, TxnRequest,
     TxnResponse, kv_server,
 };
-use prost::Message;
 use tonic::{Request, Response, Status, async_trait};
 
 use crate::call::{
@@ -118,7 +117,7 @@ impl kv_server::Kv for Service {
             }
         });
         let response = self.finish_request(Operation::Put, None, started, result)?.into_inner();
-        Ok(self.write_reply(&context, response).into_response(identity))
+        Ok(Response::new(response))
     }
 
     async fn delete_range(
@@ -195,13 +194,6 @@ impl Service {
         if applies { own } else { of_node }
     }
 
-    /// Wraps the response to a write, which may contain previous values. A large one reserves
-    /// memory if any is free, but is sent in any case.
-    fn write_reply<T: Message>(&self, context: &RequestContext, response: T) -> Reply<T> {
-        let held = self.gateway.reserve_write_response(&context.keyspace, response.encoded_len());
-        Reply::InMemory(response, held)
-    }
-
     /// Reads a range, and reserves memory for its response if that is large.
     async fn read_range(
         &self,
@@ -252,12 +244,13 @@ impl Service {
     ) -> Result<Option<Reply<RangeResponse>>, RequestError> {
         let (header, outcome) =
             self.run(context, single_range_txn(range), Some(read.clone())).await?;
-        let Ok(held) = self.gateway.try_reserve_read(&context.keyspace, bytes_of(&outcome)) else {
+        let bytes = bytes_of(&outcome);
+        if !try_hold_response(bytes) {
             return Ok(None);
-        };
+        }
         let result = self.response_builder(context).range(&header, outcome);
         let response = result.ok_or_else(|| unexpected("range", &"another step"))?;
-        self.range_reply(context, header, response, held, response_kind).await.map(Some)
+        self.range_reply(context, header, response, bytes, response_kind).await.map(Some)
     }
 
     /// Executes a read-only transaction, and reserves memory for its response if that is large.
@@ -268,16 +261,10 @@ impl Service {
         mut read: ReadOptions,
     ) -> Result<Reply<TxnResponse>, RequestError> {
         match self.run(context, txn.clone(), Some(read.clone())).await {
-            Ok((header, outcome)) => {
-                if let Ok(held) =
-                    self.gateway.try_reserve_read(&context.keyspace, bytes_of(&outcome))
-                {
-                    return Ok(Reply::InMemory(
-                        self.response_builder(context).txn(&header, outcome),
-                        held,
-                    ));
-                }
+            Ok((header, outcome)) if try_hold_response(bytes_of(&outcome)) => {
+                return Ok(Reply::InMemory(self.response_builder(context).txn(&header, outcome)));
             }
+            Ok(_) => {}
             Err(failure) if failure.is_result_too_large() => {}
             Err(failure) => return Err(failure),
         }
@@ -300,7 +287,7 @@ impl Service {
             return Box::pin(self.run_large(context, &txn, None, ResponseKind::Txn)).await;
         }
         let (header, outcome) = result?;
-        Ok(self.write_reply(context, self.response_builder(context).txn(&header, outcome)))
+        Ok(Reply::InMemory(self.response_builder(context).txn(&header, outcome)))
     }
 
     /// Deletes a key or an interval.
@@ -325,8 +312,7 @@ impl Service {
             (header, Outcome::Etcd(outcome)) => builder.delete_range(&header, outcome),
             (_, other) => return Err(unexpected("delete", &other)),
         };
-        Ok(self
-            .write_reply(context, response.ok_or_else(|| unexpected("delete", &"another step"))?))
+        Ok(Reply::InMemory(response.ok_or_else(|| unexpected("delete", &"another step"))?))
     }
 
     async fn look_up(
@@ -337,7 +323,7 @@ impl Service {
     ) -> Result<Reply<RangeResponse>, RequestError> {
         let revision = Revision(u64::try_from(range.revision).unwrap_or(0));
         let get = Get { keyspace: context.keyspace.clone(), key: range.key, read, revision };
-        let ApiResponse { header, value: GetResult { entry, held, .. } } =
+        let ApiResponse { header, value: GetResult { entry, .. } } =
             self.gateway.get(&context.call, get).await?;
         let count = i64::from(entry.is_some());
         let mut kvs: Vec<_> = entry.map(key_value).into_iter().collect();
@@ -348,7 +334,7 @@ impl Service {
             }
         }
         let header = Some(self.response_builder(context).header(&header));
-        Ok(Reply::InMemory(RangeResponse { header, kvs, more: false, count }, held))
+        Ok(Reply::InMemory(RangeResponse { header, kvs, more: false, count }))
     }
 
     pub(crate) async fn write(
@@ -426,15 +412,6 @@ fn bytes_of(outcome: &EtcdOutcome) -> usize {
         _ => None,
     });
     entries.flatten().map(Entry::weight).sum()
-}
-
-/// Creates a response that keeps its memory reservation until it is sent.
-pub(crate) fn with_reservation<T>((message, held): (T, Option<HeldReservation>)) -> Response<T> {
-    let mut response = Response::new(message);
-    if let Some(held) = held {
-        response.extensions_mut().insert(held);
-    }
-    response
 }
 
 /// Returns the transaction whose only step is `range`.

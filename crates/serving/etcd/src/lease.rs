@@ -10,12 +10,13 @@ use std::time::Duration;
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt};
 use holdfast_gateway::api::{
-    ApiError, ApiResponse, HeldReservation, Lease as _, LeaseGrant, LeaseRemaining, Operation,
-    RequiredRole,
+    ApiError, ApiResponse, Lease as _, LeaseGrant, LeaseRemaining, Operation, RequiredRole,
+    try_hold_response,
 };
 use holdfast_grpc::in_batches;
 use holdfast_model::limits::{LEASE_TTL_MAX, LEASES_LISTED_MAX};
 use holdfast_model::{LeaseId, millis};
+use holdfast_runtime::account::RequestMemory;
 use holdfast_wire::etcd::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
@@ -25,7 +26,7 @@ use tonic::{Request, Response, Status, Streaming, async_trait};
 
 use crate::EtcdError;
 use crate::call::{RequestContext, RequestError, Service};
-use crate::kv::with_reservation;
+use holdfast_model::limits::RESPONSE_MEMORY_BYTES_MAX;
 
 /// Minimum time to live, to which shorter ones are raised: one and a half election timeouts
 /// of etcd's default.
@@ -94,9 +95,7 @@ impl lease_server::Lease for Service {
         let context = self.context(&request)?;
         let LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         let result = self.inspect_lease(&context, id, keys).await;
-        Ok(with_reservation(
-            self.finish_request(Operation::Lease, None, started, result)?.into_inner(),
-        ))
+        self.finish_request(Operation::Lease, None, started, result)
     }
 
     async fn lease_leases(
@@ -106,9 +105,7 @@ impl lease_server::Lease for Service {
         let started = self.gateway.now();
         let context = self.context(&request)?;
         let result = self.list_leases(&context).await;
-        Ok(with_reservation(
-            self.finish_request(Operation::Lease, None, started, result)?.into_inner(),
-        ))
+        self.finish_request(Operation::Lease, None, started, result)
     }
 }
 
@@ -181,13 +178,13 @@ impl Service {
         responses.collect()
     }
 
-    /// Returns the state of a lease, and the memory that is reserved for it if it has many keys.
+    /// Returns the state of a lease.
     async fn inspect_lease(
         &self,
         context: &RequestContext,
         id: i64,
         keys: bool,
-    ) -> Result<(LeaseTimeToLiveResponse, Option<HeldReservation>), RequestError> {
+    ) -> Result<LeaseTimeToLiveResponse, RequestError> {
         let found = match lease_id(id) {
             Ok(lease) => {
                 self.gateway.get_lease(&context.call, &context.keyspace, lease, keys).await?
@@ -200,7 +197,7 @@ impl Service {
         let header = Some(self.response_builder(context).header(&found.header));
         let Some(state) = found.value else {
             let none = LeaseTimeToLiveResponse { header, id, ttl: NO_LEASE, ..Default::default() };
-            return Ok((none, None));
+            return Ok(none);
         };
         let left_ms = state.expires_at_ms.saturating_sub(found.header.clock_ms);
         let result = LeaseTimeToLiveResponse {
@@ -210,15 +207,14 @@ impl Service {
             granted_ttl: seconds(state.ttl_ms),
             keys: state.keys,
         };
-        Ok((result, state.held))
+        Ok(result)
     }
 
-    /// Returns all leases, ordered by the time they expire, and the memory that is reserved for the
-    /// list if it takes several reads.
+    /// Returns all leases, ordered by the time they expire.
     async fn list_leases(
         &self,
         context: &RequestContext,
-    ) -> Result<(LeaseLeasesResponse, Option<HeldReservation>), RequestError> {
+    ) -> Result<LeaseLeasesResponse, RequestError> {
         let mut found = Vec::new();
         let mut after = LeaseId(0);
         let mut reservation = None;
@@ -235,16 +231,23 @@ impl Service {
             if reservation.is_none() {
                 reservation = Some(
                     self.gateway
-                        .reserve_max_response(&context.keyspace, context.call.deadline)
+                        .reserve_response(RESPONSE_MEMORY_BYTES_MAX, context.call.deadline)
                         .await?,
                 );
             }
         };
-        let held = reservation.map(|reservation| reservation.keep(found.len() * LISTED_BYTES));
+        // The list cannot be dropped and read again cheaply, so it waits with its reservation.
+        let bytes = found.len() * LISTED_BYTES;
+        if !try_hold_response(bytes)
+            && let Some(memory) = RequestMemory::current()
+        {
+            let late = |_| ApiError::Deadline("earlier responses have not been read yet".into());
+            context.call.deadline.limit(memory.reserve(bytes)).await.map_err(late)?;
+        }
         found.sort_unstable();
         let leases = found.into_iter().map(|(_, id)| LeaseStatus { id: id.0.cast_signed() });
         let header = Some(self.response_builder(context).header(&header));
-        Ok((LeaseLeasesResponse { header, leases: leases.collect() }, held))
+        Ok(LeaseLeasesResponse { header, leases: leases.collect() })
     }
 }
 

@@ -8,13 +8,12 @@
 //! another node. The *gateway* routes the request to a replica, and `Service::done` counts the
 //! result in the metrics.
 
-use holdfast_gateway::api::{BackupPage, Fill, Operation};
+use holdfast_gateway::api::{Fill, Operation};
 use holdfast_model::RangeId;
 use holdfast_wire::v1;
 use tonic::{Request, Response, Status, async_trait};
 
 use super::Service;
-use super::call::until_sent;
 
 type FillResult = Result<Response<v1::FillResponse>, Status>;
 
@@ -27,10 +26,7 @@ impl v1::backup_server::Backup for Service {
         let started = self.gateway.now();
         let call = self.call(&request, false);
         let result = async { self.gateway.backup_read(&call?, request.into_inner()).await };
-        let response = self.done(Operation::Cluster, None, started, result.await)?;
-        // `held` reserves the page's memory in the node's budget until the response is sent.
-        let BackupPage { page, held } = response.into_inner();
-        Ok(until_sent(Some(held), Response::new(page)))
+        self.done(Operation::Cluster, None, started, result.await)
     }
 
     async fn suspend(&self, request: Request<v1::FillRequest>) -> FillResult {

@@ -10,15 +10,12 @@
 
 use std::time::Duration;
 
-use holdfast_gateway::api::{
-    ApiError, CallContext, Gateway, HeldReservation, Operation, ReadLevel,
-};
+use holdfast_gateway::api::{ApiError, CallContext, Gateway, Operation, ReadLevel};
 use holdfast_gateway::auth::Identity;
 use holdfast_gateway::response_deadline;
 use holdfast_runtime::net::ConnectionInfo;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName};
-use prost::Message;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Response, Status};
 
@@ -73,31 +70,6 @@ impl Service {
             if is_unserved && self.gateway.is_cut_off() { Reconnect::after(status) } else { status }
         })
     }
-
-    /// Finishes a write. Its response may contain long previous values, so it counts against the
-    /// memory budget for large responses.
-    pub(super) fn written<T: Message>(
-        &self,
-        operation: Operation,
-        started: Duration,
-        result: Result<T, ApiError>,
-    ) -> Result<Response<T>, Status> {
-        let response = self.done(operation, None, started, result)?;
-        let tenant = self.ends.as_ref().and_then(ConnectionInfo::keyspace).unwrap_or_default();
-        let held = self.gateway.reserve_write_response(tenant, response.get_ref().encoded_len());
-        Ok(until_sent(held, response))
-    }
-}
-
-/// Keeps the memory reservation `held` until `response` has been sent or dropped.
-pub(super) fn until_sent<T>(
-    held: Option<HeldReservation>,
-    mut response: Response<T>,
-) -> Response<T> {
-    if let Some(held) = held {
-        response.extensions_mut().insert(held);
-    }
-    response
 }
 
 /// Identifies the caller of a gRPC service by the token or API key in its request, or else by the

@@ -2,12 +2,8 @@
 //!
 //! Each method converts its message, calls the gateway (which routes it to a replica), and converts
 //! the result. `Service::call` extracts the caller and the deadline; a `direct` request is not
-//! forwarded to another node. `Service::done` counts the result in the metrics, and
-//! `Service::written` also reserves memory for a large response.
-//!
-//! A read may return `held`, its reservation in the node's memory budget for large responses, which
-//! `until_sent` keeps until the response has been sent. A read's `level` is its consistency level,
-//! which labels its metrics.
+//! forwarded to another node. `Service::done` counts the result in the metrics. A read's `level` is
+//! its consistency level, which labels its metrics.
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
@@ -22,8 +18,7 @@ use holdfast_model::{RangeId, Revision};
 use holdfast_wire::v1;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
-use super::call::until_sent;
-use super::{Service, messages, watch};
+use super::{Service, Splice, messages, watch};
 
 #[async_trait]
 impl v1::kv_server::Kv for Service {
@@ -40,10 +35,7 @@ impl v1::kv_server::Kv for Service {
             let get = Get { keyspace, key, read: read?, revision: Revision(revision) };
             self.gateway.get(&call?, get).await
         };
-        let mut result = result.await;
-        let held = result.as_mut().ok().and_then(|answer| answer.value.held.take());
-        let response = self.done(Operation::Get, level, started, result.map(get_response));
-        response.map(|response| until_sent(held, response))
+        self.done(Operation::Get, level, started, result.await.map(get_response))
     }
 
     async fn put(
@@ -54,7 +46,7 @@ impl v1::kv_server::Kv for Service {
         let call = self.call(&request, request.get_ref().direct);
         let result = async { self.put_one(&call?, request.into_inner()).await };
         let result = result.await;
-        self.written(Operation::Put, started, result)
+        self.done(Operation::Put, None, started, result)
     }
 
     async fn delete(
@@ -65,7 +57,7 @@ impl v1::kv_server::Kv for Service {
         let call = self.call(&request, request.get_ref().direct);
         let result = async { self.delete_key_or_prefix(&call?, request.into_inner()).await };
         let result = result.await;
-        self.written(Operation::Delete, started, result)
+        self.done(Operation::Delete, None, started, result)
     }
 
     async fn increment(
@@ -87,7 +79,7 @@ impl v1::kv_server::Kv for Service {
         let call = self.call(&request, request.get_ref().direct);
         let result = async { self.txn_one(&call?, request.into_inner()).await };
         let result = result.await;
-        self.written(Operation::Txn, started, result)
+        self.done(Operation::Txn, None, started, result)
     }
 
     async fn batch_get(
@@ -103,15 +95,11 @@ impl v1::kv_server::Kv for Service {
             let get = BatchGet { keyspace, keys, read: read? };
             self.gateway.batch_get(&call?, get).await
         };
-        let mut result = result.await;
-        let mut found = result.iter_mut().flat_map(|answer| &mut answer.value).flatten();
-        let held = found.find_map(|found| found.held.take());
-        let result = result.map(|answer| v1::BatchGetResponse {
+        let result = result.await.map(|answer| v1::BatchGetResponse {
             header: Some(convert::header(&answer.header)),
             items: answer.value.into_iter().map(batch_get_item).collect(),
         });
-        let response = self.done(Operation::BatchGet, level, started, result);
-        response.map(|response| until_sent(held, response))
+        self.done(Operation::BatchGet, level, started, result)
     }
 
     async fn batch_write(
@@ -128,7 +116,7 @@ impl v1::kv_server::Kv for Service {
             header: Some(convert::header(&answer.header)),
             results: answer.value.into_iter().map(batch_write_result).collect(),
         });
-        self.written(Operation::BatchWrite, started, result)
+        self.done(Operation::BatchWrite, None, started, result)
     }
 
     type ScanStream = BoxStream<'static, Result<v1::ScanResponse, Status>>;
@@ -154,7 +142,7 @@ impl v1::kv_server::Kv for Service {
         // A watch stream has no deadline of its own; the header's applies to opening each watch.
         let call = self.call(&request, false).map_err(|error| error.status())?;
         let responses = watch::serve(self.gateway.clone(), call, request.into_inner());
-        Ok(Response::new(responses))
+        Ok(Splice::default().encode(responses))
     }
 }
 

@@ -18,7 +18,6 @@ use holdfast_model::LeaseId;
 use holdfast_wire::v1;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
-use super::call::until_sent;
 use super::{Service, in_batches, messages};
 
 #[async_trait]
@@ -94,12 +93,7 @@ impl v1::lease_server::Lease for Service {
             // Reads the state of the lease, with its attached keys if `keys` is set.
             self.gateway.get_lease(&call?, &keyspace, id, keys).await
         };
-        let mut result = result.await;
-        let state = result.as_mut().ok().and_then(|answer| answer.value.as_mut());
-        // A large response holds a reservation in the node's memory budget until it is sent.
-        let held = state.and_then(|state| state.held.take());
-        let response = self.done(Operation::Lease, None, started, result.map(state_response));
-        response.map(|response| until_sent(held, response))
+        self.done(Operation::Lease, None, started, result.await.map(state_response))
     }
 }
 

@@ -1,10 +1,9 @@
 //! The watch stream of service `Kv`, which multiplexes many watches on one gRPC stream.
 //!
-//! One task reads the client's requests (create, cancel, progress) and polls the open watches. The
-//! responses of all watches go through one bounded channel, which provides backpressure. If the
-//! client does not read, its watches are no longer polled, and later catch up from history at the
-//! client's pace. So memory stays bounded. Only small responses queue up: a large one is the only
-//! response in memory until it has been sent.
+//! A [`Multiplexer`] reads the client's requests (create, cancel, progress) and polls the open
+//! watches. It has no task and no queue, and runs only when the transport polls for the next
+//! response. If the client does not read, its watches are no longer polled, and later catch up from
+//! history at the client's pace. So memory stays bounded.
 //!
 //! The `Gateway` routes requests to *ranges* (shards), and a `CallContext` is the caller's identity
 //! and deadline. A watch yields *items*, such as its creation, events, or a *progress* report: the
@@ -23,81 +22,16 @@ use holdfast_gateway::{convert, response_deadline};
 use holdfast_kv::{RevisionEvents, UNPACKED_EVENTS_MAX};
 use holdfast_model::{RangeId, Revision};
 use holdfast_runtime::account::checkpoint;
-use holdfast_runtime::request::{Panicked, contain};
-use holdfast_runtime::{spawn, yield_now};
 use holdfast_wire::v1::{self, watch_request::Request as RequestKind};
-use prost::Message;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::sync::watch;
 use tonic::{Status, Streaming};
 
-/// Maximum number of responses that wait for the client to read them.
-const RESPONSES_WAITING_MAX: usize = 16;
-/// Their maximum total size. A larger response waits until all earlier ones have been sent, and
-/// blocks later ones until it has been sent itself.
-const WAITING_BYTES_MAX: u32 = 1024 * 1024;
 /// Bytes of events in one part of a fragmented response; a single event may be larger.
 const PART_BYTES: usize = 1024 * 1024;
-/// Consecutive items of one watch after which the task yields. Thousands of busy streams would
-/// otherwise delay the Raft heartbeats that run on the same thread.
-const ITEMS_PER_YIELD: usize = 4;
 
 type ResponseResult = Result<v1::WatchResponse, Status>;
 /// Responses that are built only when they can be sent.
 type Responses = Box<dyn Iterator<Item = v1::WatchResponse> + Send>;
-/// A response's share of [`WAITING_BYTES_MAX`], which it holds until it has been sent.
-type Permit = Option<OwnedSemaphorePermit>;
-
-/// Creates the channel for the responses of a stream.
-fn channel() -> (ResponseSender, BoxStream<'static, ResponseResult>) {
-    let (waiting, receiver) = mpsc::channel::<(ResponseResult, Permit)>(RESPONSES_WAITING_MAX);
-    let capacity = Arc::new(Semaphore::new(WAITING_BYTES_MAX as usize));
-    let outgoing = stream::unfold((receiver, None), |(mut receiver, sent)| async move {
-        // HTTP/2 polls for the next response once the last one has been sent.
-        drop(sent);
-        let (response, capacity) = receiver.recv().await?;
-        Some((response, (receiver, capacity)))
-    });
-    (ResponseSender { waiting, capacity }, outgoing.boxed())
-}
-
-/// The sending side of that channel.
-#[derive(Clone)]
-struct ResponseSender {
-    waiting: mpsc::Sender<(ResponseResult, Permit)>,
-    /// A permit for each byte.
-    capacity: Arc<Semaphore>,
-}
-
-/// The client no longer reads the stream.
-#[derive(Debug)]
-struct Disconnected;
-
-impl ResponseSender {
-    /// Waits for capacity and sends a response.
-    async fn send(&self, response: ResponseResult) -> Result<(), Disconnected> {
-        let bytes = response.as_ref().map_or(0, Message::encoded_len);
-        let bytes = u32::try_from(bytes).unwrap_or(WAITING_BYTES_MAX).min(WAITING_BYTES_MAX);
-        // The semaphore is never closed. If the client disconnects, its responses release their
-        // permits.
-        let capacity = self.capacity.clone().acquire_many_owned(bytes).await.ok();
-        self.waiting.send((response, capacity)).await.map_err(|_| Disconnected)
-    }
-
-    /// Returns whether no response fits, because a large one has not been sent yet.
-    fn is_full(&self) -> bool {
-        self.capacity.available_permits() == 0
-    }
-
-    /// Waits until a small response fits.
-    async fn wait_for_capacity(&self) {
-        drop(self.capacity.acquire().await);
-    }
-
-    /// Waits until the client no longer reads the stream.
-    async fn closed(&self) {
-        self.waiting.closed().await;
-    }
-}
 
 /// Serves one watch stream until the client ends it.
 pub(super) fn serve(
@@ -105,20 +39,20 @@ pub(super) fn serve(
     call: CallContext,
     requests: Streaming<v1::WatchRequest>,
 ) -> BoxStream<'static, ResponseResult> {
-    let (sender, outgoing) = channel();
-    let progress = watch::Sender::new(0);
-    let (watches, items) = (BTreeMap::new(), SelectAll::new());
-    let on_panic = sender.clone();
-    let multiplexer = Multiplexer { gateway, call, sender, progress, watches, items };
-    // `contain` catches a panic, which the client then gets as the internal error `Defect`.
-    let serving = contain(Box::pin(multiplexer.run(requests)));
-    spawn(async move {
-        if let Err(Panicked(request)) = serving.await {
-            // This fails if the client has gone, which does no harm.
-            let _ = on_panic.send(Err(ApiError::Defect(request).status())).await;
-        }
+    let multiplexer = Box::new(Multiplexer {
+        gateway,
+        call,
+        requests,
+        is_reading: true,
+        outgoing: single(None),
+        progress: watch::Sender::new(0),
+        watches: BTreeMap::new(),
+        items: SelectAll::new(),
     });
-    outgoing
+    let next = |mut multiplexer: Box<Multiplexer>| async move {
+        Some((multiplexer.next().await?, multiplexer))
+    };
+    stream::unfold(multiplexer, next).boxed()
 }
 
 /// An item of one watch, with the watch's id.
@@ -153,7 +87,11 @@ impl Drop for OpenWatch {
 struct Multiplexer {
     gateway: Gateway,
     call: CallContext,
-    sender: ResponseSender,
+    requests: Streaming<v1::WatchRequest>,
+    /// Whether the client may send more requests.
+    is_reading: bool,
+    /// The rest of the responses to the last request or item.
+    outgoing: Responses,
     /// Counts the client's requests for progress; every watch follows it.
     progress: watch::Sender<u64>,
     watches: BTreeMap<u64, OpenWatch>,
@@ -161,48 +99,34 @@ struct Multiplexer {
 }
 
 impl Multiplexer {
-    async fn run(mut self, mut requests: Streaming<v1::WatchRequest>) {
-        let mut reading = true;
-        let (mut last_id, mut in_a_row) = (0, 0);
-        while reading || !self.watches.is_empty() {
+    /// Returns the next response; `None` once there are neither watches nor further requests.
+    async fn next(&mut self) -> Option<ResponseResult> {
+        loop {
             checkpoint().await;
-            let is_full = self.sender.is_full();
-            let batch = tokio::select! {
-                request = requests.next(), if reading => match request {
+            if let Some(response) = self.outgoing.next() {
+                return Some(Ok(response));
+            }
+            if !self.is_reading && self.watches.is_empty() {
+                return None;
+            }
+            self.outgoing = tokio::select! {
+                request = self.requests.next(), if self.is_reading => match request {
                     Some(Ok(request)) => single(self.on_request(request)),
                     Some(Err(status)) => {
                         // The stream broke or was rejected, so this is its last response.
-                        let _ = self.sender.send(Err(status)).await;
-                        return;
+                        self.is_reading = false;
+                        self.watches.clear();
+                        return Some(Err(status));
                     }
                     // A client that sends no more requests keeps its watches.
                     None => {
-                        reading = false;
+                        self.is_reading = false;
                         single(None)
                     }
                 },
-                // The next event may be large too, and is not loaded until its watch is polled.
-                () = self.sender.wait_for_capacity(), if is_full => single(None),
-                Some(tagged) = self.items.next(), if !is_full && !self.items.is_empty() => {
-                    in_a_row = if tagged.id == last_id { in_a_row + 1 } else { 1 };
-                    last_id = tagged.id;
-                    self.on_item(tagged)
-                }
-                () = self.sender.closed() => return,
+                Some(tagged) = self.items.next(), if !self.items.is_empty() => self.on_item(tagged),
+                else => return None,
             };
-            for response in batch {
-                let more = response.more;
-                if self.sender.send(Ok(response)).await.is_err() {
-                    return;
-                }
-                if more {
-                    yield_now().await;
-                }
-            }
-            if in_a_row == ITEMS_PER_YIELD {
-                in_a_row = 0;
-                yield_now().await;
-            }
         }
     }
 
@@ -368,32 +292,7 @@ fn responses(watch_id: u64, item: WatchItem, part_bytes: usize) -> Responses {
 
 #[cfg(test)]
 mod tests {
-    use std::pin::pin;
-
-    use futures_util::FutureExt;
-
     use super::*;
-
-    #[tokio::test]
-    async fn a_large_answer_is_alone_in_memory_until_it_has_been_sent() {
-        let response = |bytes: u32| {
-            let resume_token = vec![0; bytes as usize].into();
-            Ok(v1::WatchResponse { resume_token, ..Default::default() })
-        };
-        let (sender, mut outgoing) = channel();
-        for _ in 0..2 {
-            sender.send(response(10)).await.unwrap();
-        }
-        let mut large = pin!(sender.send(response(2 * WAITING_BYTES_MAX)));
-        for _ in 0..2 {
-            assert!(large.as_mut().now_or_never().is_none(), "others are before it");
-            assert!(outgoing.next().await.is_some());
-        }
-        let (sent, next) = tokio::join!(large, outgoing.next());
-        assert!(sent.is_ok() && next.is_some() && sender.is_full());
-        assert!(outgoing.next().now_or_never().is_none(), "none is waiting");
-        assert!(!sender.is_full(), "the client has taken it, since it asks for more");
-    }
 
     #[test]
     fn an_answer_too_large_for_a_message_comes_in_parts_and_its_token_last() {

@@ -24,7 +24,6 @@ use crate::forms::{self, BoundedList, EntryJson};
 use crate::idempotency::{FIRST, session};
 use crate::problem::Problem;
 use crate::request::ApiRequest;
-use crate::serve::with_reservation;
 use crate::txn::ahead_of_entries;
 use crate::write::ttl_from;
 
@@ -118,9 +117,7 @@ pub(crate) async fn read(mut request: ApiRequest) -> Result<Response, Problem> {
     }
     let get = BatchGet { keyspace: request.keyspace.clone(), keys, read };
     let answer = request.gateway.batch_get(&request.call, get).await;
-    let mut found = request.done(Operation::BatchGet, level, started, answer)?.value;
-    // The reservation of a large response in the node's memory budget.
-    let held = found.iter_mut().flatten().find_map(|found| found.held.take());
+    let found = request.done(Operation::BatchGet, level, started, answer)?.value;
     let results = found.iter().map(|item| match item {
         Ok(found) => {
             // Expiry times use the shard's replicated clock; this offset converts them to wall
@@ -135,8 +132,7 @@ pub(crate) async fn read(mut request: ApiRequest) -> Result<Response, Problem> {
             ReadResult { status, entry: None, problem: Some(problem) }
         }
     });
-    let response = forms::json(&Results { results: results.collect() })?;
-    Ok(with_reservation(held, response))
+    forms::json(&Results { results: results.collect() })
 }
 
 /// Reads `keys` at one moment, in a transaction without writes.

@@ -17,7 +17,6 @@ use serde::Serialize;
 use crate::forms::{self, EntryJson};
 use crate::problem::Problem;
 use crate::request::{ApiRequest, accepts_json};
-use crate::serve::with_reservation;
 use crate::tags::{Tag, Tags};
 use crate::watch;
 
@@ -47,7 +46,7 @@ pub(crate) async fn read(request: ApiRequest) -> Result<Response, Problem> {
     let answer = request.gateway.get(&request.call, get).await;
     // `done` counts the request in the metrics, and converts its error.
     let answer = request.done(Operation::Get, level, started, answer)?;
-    let GetResult { entry, now_ms, staleness, held } = answer.value;
+    let GetResult { entry, now_ms, staleness } = answer.value;
     let Some(entry) = entry else { return Err(Problem::no_key()) };
     let is_current = |tags: Tags| tags.include(&request, answer.header.range, entry.revision);
     if !required.is_none_or(is_current) {
@@ -64,14 +63,14 @@ pub(crate) async fn read(request: ApiRequest) -> Result<Response, Problem> {
     if as_json {
         let ahead_ms = request.gateway.ahead_ms(now_ms);
         let json = EntryJson { staleness, ahead_ms, ..EntryJson::of(&entry) };
-        return Ok(with_reservation(held, (headers, forms::json(&json)?).into_response()));
+        return Ok((headers, forms::json(&json)?).into_response());
     }
     let kind = HeaderValue::from_static("application/octet-stream");
     headers.insert(header::CONTENT_TYPE, kind);
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     let mut response = Response::new(Body::from(entry.value));
     *response.headers_mut() = headers;
-    Ok(with_reservation(held, response))
+    Ok(response)
 }
 
 /// Returns the headers of an entry; `now_ms` is the time of its range.

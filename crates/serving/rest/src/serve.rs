@@ -10,17 +10,16 @@
 use std::sync::{Arc, OnceLock};
 
 use axum::Router;
-use axum::body::{Body, HttpBody, to_bytes};
+use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use bytes::Bytes;
-use holdfast_gateway::api::{ApiError, Gateway, HeldReservation};
-use holdfast_gateway::{
-    Outcome, ReceiveReservation, RequestName, limits, origin, response_deadline,
-};
+use holdfast_gateway::api::{ApiError, Gateway};
+use holdfast_gateway::{Outcome, ReceiveReservation, RequestName, limits, origin};
+use holdfast_runtime::account::RequestMemory;
 use holdfast_runtime::request::{Panicked, contain};
 use holdfast_runtime::{BoxFuture, JoinHandle, Reactors, spawn_on, stages};
 use tokio::sync::Semaphore;
@@ -32,8 +31,6 @@ use crate::request::{ApiRequest, accepts_json, effect_of_write, is_json};
 use crate::routes::{self, Endpoint};
 use crate::{DESCRIPTION, batch, keys, locks, txn, watch, write};
 
-/// Responses of at least this size count against the node's memory budget for large responses.
-const HELD_BYTES_MIN: usize = 256 * 1_024;
 /// Longest body of a request about a lock, bytes.
 const LOCK_BODY_BYTES_MAX: usize = 16 * 1_024;
 
@@ -147,7 +144,7 @@ impl Api {
         let request = ApiRequest {
             gateway: gateway.clone(),
             call,
-            keyspace: keyspace.clone(),
+            keyspace,
             subject,
             parameters,
             headers: head.headers,
@@ -158,13 +155,10 @@ impl Api {
         };
         let handled = arrived.serve(Box::pin(handle(route.endpoint, request)), outcome);
         let defect = |Panicked(id)| Problem::of(&ApiError::Defect(id), effect);
-        let response = if is_long {
-            self.on_document_thread(handled, effect).await?
-        } else {
-            contain(handled).await.map_err(defect)??
-        };
-        // The result of a write must be returned even if the memory budget is used up.
-        if effect == Effect::None { held(response, gateway, &keyspace).await } else { Ok(response) }
+        if is_long {
+            return self.on_document_thread(handled, effect).await;
+        }
+        contain(handled).await.map_err(defect)?
     }
 
     /// Handles a request on a thread for long documents.
@@ -174,7 +168,7 @@ impl Api {
         effect: Effect,
     ) -> Result<Response, Problem> {
         let thread = self.thread.get_or_init(|| Reactors::start_or_current("rest")).next_handle();
-        let mut serving = Serving(spawn_on(thread, contain(handled)));
+        let mut serving = Serving(spawn_on(thread, contain(RequestMemory::inherit(handled))));
         match (&mut serving.0).await {
             Ok(Ok(result)) => result,
             Ok(Err(Panicked(id))) => Err(Problem::of(&ApiError::Defect(id), effect)),
@@ -192,52 +186,6 @@ impl Api {
 
 async fn serve(State(api): State<Arc<Api>>, request: Request) -> Response {
     api.respond(request).await.unwrap_or_else(IntoResponse::into_response)
-}
-
-/// The body of a large response, which keeps its memory reservation until it has been sent.
-struct ReservedBody {
-    text: Bytes,
-    _reservation: HeldReservation,
-}
-
-impl AsRef<[u8]> for ReservedBody {
-    fn as_ref(&self) -> &[u8] {
-        &self.text
-    }
-}
-
-/// Keeps `held`, the memory reservation of a read, until the response has its own.
-pub(crate) fn with_reservation(held: Option<HeldReservation>, mut response: Response) -> Response {
-    if let Some(held) = held {
-        response.extensions_mut().insert(held);
-    }
-    response
-}
-
-/// Reserves memory for a response if it is large. A stream has no size, and reserves none.
-async fn held(
-    mut response: Response,
-    gateway: &Gateway,
-    keyspace: &str,
-) -> Result<Response, Problem> {
-    // Released when this function returns, since a client may take any time to receive the
-    // response.
-    let _read = response.extensions_mut().remove::<HeldReservation>();
-    let length = response.body().size_hint().exact().unwrap_or_default();
-    let length = usize::try_from(length).unwrap_or(usize::MAX);
-    if length < HELD_BYTES_MIN {
-        return Ok(response);
-    }
-    let deadline = response_deadline(gateway.limits().deadline(None));
-    let reservation = gateway.reserve_response(keyspace, length, deadline).await;
-    let _reservation = reservation.map_err(|error| Problem::of(&error, Effect::None))?;
-    let (head, body) = response.into_parts();
-    let text = to_bytes(body, length).await;
-    let text = text.map_err(|error| Problem::defect(error.to_string()))?;
-    Ok(Response::from_parts(
-        head,
-        Body::from(Bytes::from_owner(ReservedBody { text, _reservation })),
-    ))
 }
 
 async fn handle(endpoint: Endpoint, request: ApiRequest) -> Result<Response, Problem> {

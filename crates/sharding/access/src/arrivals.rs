@@ -5,67 +5,42 @@
 //! rejected if the budget is used up. The announced length is not reserved, because a client that
 //! sends nothing must not keep others out. Slow messages are aborted only when the budget runs low.
 //!
-//! One tenant (an etcd keyspace with its own CA) gets at most half of the budget.
+//! The budget is the pool [`MemoryPool::Requests`]. A message is charged to the keyspace of its
+//! connection, since its own is not known before it has been decoded.
 
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use holdfast_env::lock::Mutex;
-use holdfast_model::limits::{REQUEST_BYTES_MAX, REQUEST_DEADLINE_MAX};
+use holdfast_model::limits::REQUEST_DEADLINE_MAX;
 use holdfast_runtime::Deadline;
-use holdfast_runtime::net::ConnectionInfo;
+use holdfast_runtime::account::{Accounts, Charge, MemoryPool, RequestMemory};
 use http_body::Body;
 
 use crate::errors::ApiError;
 use crate::limits::at_most;
 
-/// Messages up to this length are not counted: HTTP/2 flow control bounds them.
+/// Messages up to this length are not counted, so a full budget does not stop them.
 const UNCOUNTED_BYTES_MAX: usize = 16 * 1024;
 /// The retry delay for a request that was rejected because the budget was used up.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// The budget of a node, and the tenant's share that this handle draws on, if any. Clones share the
-/// budget.
+/// The budget of a node. Clones share it.
 #[derive(Clone, Debug)]
-pub struct ReceiveBudget(Arc<Budget>, Option<TenantShare>);
-
-/// The ID of a tenant, and whether the connection has its certificate. The two kinds of connection
-/// have separate shares, since anyone can connect to a tenant's server name.
-type TenantShare = (u64, bool);
-
-#[derive(Debug)]
-struct Budget {
-    bytes_max: usize,
-    bytes: AtomicUsize,
-    /// The bytes of the tenants that hold any. A lock, since requests arrive on all threads.
-    shares: Mutex<BTreeMap<TenantShare, usize>>,
-}
+pub struct ReceiveBudget(Arc<Accounts>);
 
 impl ReceiveBudget {
-    /// A budget of `bytes_max`.
-    pub fn new(bytes_max: usize) -> Self {
-        Self(
-            Arc::new(Budget { bytes_max, bytes: AtomicUsize::new(0), shares: Mutex::default() }),
-            None,
-        )
+    /// Creates the budget of the node that has `accounts`.
+    pub fn new(accounts: Accounts) -> Self {
+        Self(Arc::new(accounts))
     }
 
-    /// Returns the part of the budget that a connection may use.
-    #[must_use]
-    pub fn of(&self, connection: Option<&ConnectionInfo>) -> Self {
-        let tenancy = connection.and_then(|connection| connection.tenancy.as_deref());
-        Self(self.0.clone(), tenancy.map(|tenancy| (tenancy.id, tenancy.is_certified)).or(self.1))
-    }
-
-    /// Returns an empty reservation for a message of `bytes`.
+    /// Returns an empty reservation for a message of `bytes` of the calling request.
     pub fn begin(&self, bytes: usize) -> ReceiveReservation {
-        let budget = (bytes > UNCOUNTED_BYTES_MAX).then(|| self.clone());
-        ReceiveReservation { budget, bytes: 0 }
+        let is_counted = bytes > UNCOUNTED_BYTES_MAX;
+        ReceiveReservation(is_counted.then(|| self.0.charge_of_request(MemoryPool::Requests)))
     }
 
     /// Reads a plain HTTP body of at most `bytes_max`. One that announces more is rejected unread.
@@ -107,24 +82,19 @@ impl ReceiveBudget {
 
     /// Whether the budget is so low that slow messages must be aborted.
     pub fn is_scarce(&self) -> bool {
-        let of_tenant = self.1.and_then(|share| self.0.shares.lock().get(&share).copied());
-        self.0.bytes.load(Ordering::Relaxed) > self.0.bytes_max / 2
-            || of_tenant.is_some_and(|bytes| bytes > self.0.bytes_max / 4)
+        let pool = MemoryPool::Requests;
+        self.0.memory_bytes(pool) > self.0.memory_bytes_max(pool) / 2
     }
 }
 
 /// A message that is being received. Its reservation is released when this is dropped.
 #[derive(Debug)]
-pub struct ReceiveReservation {
-    /// `None` for a message that is not counted.
-    budget: Option<ReceiveBudget>,
-    bytes: usize,
-}
+pub struct ReceiveReservation(Option<Charge>);
 
 impl ReceiveReservation {
     /// Whether the message is counted.
     pub fn is_counted(&self) -> bool {
-        self.budget.is_some()
+        self.0.is_some()
     }
 
     /// Counts `bytes` more that have arrived.
@@ -132,42 +102,23 @@ impl ReceiveReservation {
     /// # Errors
     /// [`ApiError::Overloaded`].
     pub fn add(&mut self, bytes: usize) -> Result<(), ApiError> {
-        let Some(ReceiveBudget(budget, share)) = &self.budget else { return Ok(()) };
-        let mut shares = share.map(|share| (budget.shares.lock(), share));
-        let of_tenant = shares.as_mut().map(|(all, share)| all.entry(*share).or_default());
-        if let Some(taken) = &of_tenant
-            && taken.saturating_add(bytes) > (budget.bytes_max / 2).max(REQUEST_BYTES_MAX)
-        {
-            let what = format!("the node is already receiving {taken} bytes from this tenant");
-            return Err(ApiError::Overloaded { what, retry_after: RETRY_AFTER });
-        }
-        let fits = |taken: usize| taken.checked_add(bytes).filter(|sum| *sum <= budget.bytes_max);
-        match budget.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fits) {
-            Ok(_) => {
-                self.bytes += bytes;
-                if let Some(taken) = of_tenant {
-                    *taken += bytes;
-                }
-                Ok(())
-            }
-            Err(taken) => Err(ApiError::Overloaded {
-                what: format!("the node is already receiving {taken} bytes of requests"),
-                retry_after: RETRY_AFTER,
-            }),
-        }
+        let Some(charge) = self.0.as_mut().filter(|_| bytes > 0) else { return Ok(()) };
+        charge.try_grow(bytes).map_err(|over| ApiError::Overloaded {
+            what: format!(
+                "the requests in flight would need {over}; send fewer at a time, or raise \
+                 admission.node_bytes_max"
+            ),
+            retry_after: RETRY_AFTER,
+        })
     }
-}
 
-impl Drop for ReceiveReservation {
-    fn drop(&mut self) {
-        if let Some(ReceiveBudget(budget, share)) = &self.budget {
-            if let Some(share) = *share {
-                let mut all = budget.shares.lock();
-                let left = all.remove(&share).unwrap_or_default() - self.bytes;
-                all.extend((left > 0).then_some((share, left)));
-            }
-            let taken = budget.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
-            assert!((self.bytes..=budget.bytes_max).contains(&taken), "the budget is kept");
+    /// Keeps the reservation of a complete message until the calling request has its response,
+    /// since the decoded request is as large.
+    pub fn keep_until_response(&mut self) {
+        if self.is_counted()
+            && let Some(request) = RequestMemory::current()
+        {
+            self.0 = self.0.take().and_then(|charge| request.keep_message(charge));
         }
     }
 }
@@ -177,10 +128,15 @@ mod tests {
     use std::convert::Infallible;
     use std::task::{Context, Poll, ready};
 
+    use holdfast_runtime::account::MemoryLimits;
     use holdfast_runtime::{BoxFuture, sleep};
     use http_body::{Frame, SizeHint};
 
     use super::*;
+
+    fn budget(bytes: usize) -> ReceiveBudget {
+        ReceiveBudget::new(Accounts::new(MemoryLimits::uniform(bytes)))
+    }
 
     /// A body that announces its length and must not be read.
     struct Unread(u64);
@@ -226,26 +182,26 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_request_without_an_end_is_refused_once_it_is_too_long_or_late() {
-        let arrivals = ReceiveBudget::new(1 << 20);
+        let arrivals = budget(1 << 20);
         let long = arrivals.read(Endless::new(), 50).await;
         assert_eq!(long.err(), Some(ApiError::too_large("request size in bytes", 50, 60)));
         let late = arrivals.read(Endless::new(), 1 << 20).await;
         assert!(matches!(late, Err(ApiError::Deadline(_))), "{late:?}");
-        assert_eq!(arrivals.0.bytes.load(Ordering::Relaxed), 0);
+        assert_eq!(arrivals.0.memory_bytes(MemoryPool::Requests), 0);
     }
 
     #[tokio::test]
     async fn a_request_that_announces_too_much_is_refused_unread() {
-        let refused = ReceiveBudget::new(100).read(Unread(51), 50).await;
+        let refused = budget(100).read(Unread(51), 50).await;
         assert_eq!(refused.err(), Some(ApiError::too_large("request size in bytes", 50, 51)));
     }
 
     #[test]
     fn a_message_is_refused_while_what_has_come_of_others_takes_the_budget() {
-        let arrivals = ReceiveBudget::new(100_000);
+        let arrivals = budget(130_000);
         let (mut first, mut second) = (arrivals.begin(90_000), arrivals.begin(90_000));
         assert_eq!((first.add(60_000), second.add(40_000)), (Ok(()), Ok(())));
-        assert!(matches!(second.add(1), Err(ApiError::Overloaded { .. })));
+        assert!(matches!(second.add(2_000), Err(ApiError::Overloaded { .. })));
         assert!(arrivals.is_scarce());
         let mut small = arrivals.begin(UNCOUNTED_BYTES_MAX);
         assert_eq!(small.add(UNCOUNTED_BYTES_MAX), Ok(()));
@@ -253,15 +209,6 @@ mod tests {
         assert!(!arrivals.is_scarce());
         assert_eq!(second.add(50_000), Ok(()));
         drop(second);
-        assert_eq!(arrivals.0.bytes.load(Ordering::Relaxed), 0);
-    }
-
-    #[test]
-    fn the_share_of_a_tenant_fits_the_largest_request() {
-        let share = ReceiveBudget(ReceiveBudget::new(REQUEST_BYTES_MAX + 1).0, Some((1, true)));
-        let mut arrival = share.begin(REQUEST_BYTES_MAX);
-        assert!(arrival.add(REQUEST_BYTES_MAX).is_ok() && arrival.add(1).is_err());
-        drop(arrival);
-        assert!(share.0.shares.lock().is_empty());
+        assert_eq!(arrivals.0.memory_bytes(MemoryPool::Requests), 0);
     }
 }

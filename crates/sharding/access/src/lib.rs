@@ -27,6 +27,7 @@ mod interval;
 pub mod limits;
 pub mod lingering;
 pub mod lock_owners;
+pub mod metered;
 pub mod origin;
 pub mod rates;
 mod reasons;

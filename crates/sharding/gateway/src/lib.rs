@@ -83,7 +83,7 @@ pub use arrivals::{ReceiveBudget, ReceiveReservation};
 pub use disk::{DiskReader, READS_MAX};
 pub use forward::{ForwardError, ForwardHandler, ForwardSender};
 pub use holdfast_access::lingering::DrainingBody;
-pub use holdfast_access::{audit, auth, excerpt, limits, origin, roles, users};
+pub use holdfast_access::{audit, auth, excerpt, limits, metered, origin, roles, users};
 pub use map::MapCache;
 pub use map_feed::MapUpdate;
 pub use router::{SeenRevisionsView, response_deadline};

@@ -159,9 +159,6 @@ pub struct GatewayParts {
     pub users: Settings,
     /// The resources that each keyspace uses on this node.
     pub accounts: Accounts,
-    /// Maximum number of bytes of requests that may be arriving at the same time. The same limit
-    /// applies separately to the large responses that are being sent to clients.
-    pub arriving_bytes_max: usize,
     /// The memory for open watches.
     pub watch_budget: WatchBudget,
     /// Rate at which the replicas of this node are read for backups.

@@ -1,7 +1,8 @@
 //! The limits on a node's open watches: their memory, and their number in each keyspace.
 //!
 //! The memory budget covers the state of an idle watch, and the buffers of recent events that
-//! identical watches share. Other events that wait for delivery have their own bounds.
+//! identical watches share. It is the pool [`MemoryPool::Watches`], in which each keyspace has a
+//! share. Other events that wait for delivery have their own bounds.
 //!
 //! A *watch* is a client's stream of the changes to some keys. A *keyspace* is a named set of keys,
 //! and a *range* is one of its shards.
@@ -9,29 +10,22 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use holdfast_env::lock::Mutex;
-use holdfast_model::{ClusterMap, KeyspaceId};
-use tokio::sync::OwnedSemaphorePermit;
+use holdfast_model::{ClusterMap, KeyspaceDescriptor, KeyspaceId};
+use holdfast_runtime::account::{Account, Accounts, Charge, MemoryPool};
 
 use crate::errors::ApiError;
-use crate::keyed_semaphore::KeyedSemaphore;
 
 /// Time after which a client may request a refused watch again.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// Maximum number of watch streams of one keyspace that hold memory for sending the events of a
-/// very large deletion.
-const BULK_SENDERS_MAX: usize = 4;
 
 /// The memory for the watches of all protocols, ranges and threads of a node. Clones share it.
 #[derive(Clone, Debug)]
 pub struct WatchBudget {
-    used_bytes: Arc<AtomicUsize>,
-    bytes_max: usize,
+    accounts: Accounts,
     open: OpenWatches,
-    bulk_senders: Arc<KeyedSemaphore<String, BULK_SENDERS_MAX>>,
 }
 
 /// The number of clients' watches by keyspace. A lock, since they open and close on all threads.
@@ -45,28 +39,17 @@ pub(crate) struct WatchSlot {
 
 /// A part of the budget, which is returned when this is dropped.
 #[derive(Debug)]
-pub(crate) struct WatchCharge {
-    used_bytes: Arc<AtomicUsize>,
-    bytes: usize,
-}
+pub(crate) struct WatchCharge(Option<Charge>);
 
 impl WatchBudget {
-    /// Creates a budget of `bytes_max` bytes.
-    pub fn new(bytes_max: u64) -> Self {
-        let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
-        // Simulations sometimes use the small limit, so that they reach it.
-        let bytes_max = holdfast_env::squeezed!("watches", bytes_max, 128 << 10);
-        Self {
-            used_bytes: Arc::default(),
-            bytes_max,
-            open: Arc::default(),
-            bulk_senders: Arc::default(),
-        }
+    /// Creates the budget of the node that has `accounts`.
+    pub fn new(accounts: Accounts) -> Self {
+        Self { accounts, open: Arc::default() }
     }
 
     /// Returns the bytes that are charged.
     pub fn used_bytes(&self) -> usize {
-        self.used_bytes.load(Ordering::Relaxed)
+        self.accounts.memory_bytes(MemoryPool::Watches)
     }
 
     /// Returns the number of watches that clients have open, for each keyspace that has any.
@@ -74,10 +57,10 @@ impl WatchBudget {
         self.open.lock().clone()
     }
 
-    /// Waits until a watch of `keyspace` may reserve memory for the events of a very large
-    /// deletion. The limit leaves memory for other keyspaces.
-    pub(crate) async fn bulk_permit(&self, keyspace: &str) -> Option<OwnedSemaphorePermit> {
-        self.bulk_senders.take(keyspace.to_owned()).await
+    /// Returns the account of `keyspace`, which may be missing in this node's copy of the map.
+    pub(crate) fn account(&self, keyspace: Option<&KeyspaceDescriptor>) -> Account {
+        let unassigned = || self.accounts.unassigned().clone();
+        keyspace.map_or_else(unassigned, |keyspace| self.accounts.of(&keyspace.name))
     }
 
     /// Counts a watch that a client opens in the keyspace called `name`.
@@ -99,32 +82,31 @@ impl WatchBudget {
         *count += 1;
         Ok(WatchSlot { open: self.open.clone(), keyspace: known.id })
     }
+}
 
+impl WatchCharge {
     /// Charges `bytes` for a watch that is being opened.
     ///
     /// # Errors
     /// [`ApiError::Overloaded`] if they do not fit.
-    pub(crate) fn charge(&self, bytes: usize) -> Result<WatchCharge, ApiError> {
-        let charge = self.charge_anyway(bytes);
-        let needed = self.used_bytes();
-        if needed <= self.bytes_max {
-            return Ok(charge);
-        }
+    pub(crate) fn new(account: Account, bytes: usize) -> Result<Self, ApiError> {
+        let mut charge = account.charge(MemoryPool::Watches);
+        let Err(over) = charge.try_grow(bytes) else { return Ok(Self(Some(charge))) };
         // `sometimes!` records for tests that this case was reached.
         holdfast_env::sometimes!(WATCH_REFUSED);
         let what = format!(
-            "the node's watches would need {needed} bytes of memory, above the limit of {}; close \
-             watches, use another node, or raise admission.watch_bytes_max",
-            self.bytes_max
+            "the keyspace's watches on this node would need {over}; close watches, use another \
+             node, or raise admission.watch_bytes_max"
         );
         Err(ApiError::Overloaded { what, retry_after: RETRY_AFTER })
     }
 
     /// Charges `bytes` even above the limit, so that no open watch is cancelled when its range
     /// splits or moves to another node.
-    pub(crate) fn charge_anyway(&self, bytes: usize) -> WatchCharge {
-        self.used_bytes.fetch_add(bytes, Ordering::Relaxed);
-        WatchCharge { used_bytes: self.used_bytes.clone(), bytes }
+    pub(crate) fn forced(account: Account, bytes: usize) -> Self {
+        let mut charge = account.charge(MemoryPool::Watches);
+        charge.resize(bytes);
+        Self(Some(charge))
     }
 }
 
@@ -142,37 +124,30 @@ impl Drop for WatchSlot {
 impl Drop for WatchCharge {
     fn drop(&mut self) {
         // Seeded bug, enabled only by tests: the charge is never returned.
-        if !holdfast_env::defect!(WATCH_KEEPS_ITS_PLACE) {
-            self.used_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        if holdfast_env::defect!(WATCH_KEEPS_ITS_PLACE) {
+            std::mem::forget(self.0.take());
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt;
+    use holdfast_runtime::account::MemoryLimits;
 
     use super::*;
 
     #[test]
-    fn watches_of_a_bulk_deletion_wait_only_for_those_of_their_keyspace() {
-        let budget = WatchBudget::new(100);
-        let turn = |keyspace| budget.clone().bulk_permit(keyspace).now_or_never();
-        let mut sending: Vec<_> = (0..70).filter_map(|_| turn("busy")).collect();
-        assert_eq!(sending.len(), BULK_SENDERS_MAX);
-        assert!(turn("other").is_some() && turn("busy").is_none());
-        sending.pop();
-        assert!(turn("busy").is_some());
-    }
-
-    #[test]
     fn closed_and_refused_watches_return_their_memory() {
-        let budget = WatchBudget::new(100);
-        let open = budget.charge(100).unwrap();
-        let refusal = budget.charge(1).unwrap_err().to_string();
-        assert!(refusal.contains("need 101 bytes of memory, above the limit of 100"), "{refusal}");
-        let split = budget.charge_anyway(50);
-        assert_eq!(budget.used_bytes(), 150);
+        let budget = WatchBudget::new(Accounts::new(MemoryLimits::uniform(144)));
+        let account = || budget.account(None);
+        let open = WatchCharge::new(account(), 112).unwrap();
+        let refusal = WatchCharge::new(account(), 1).unwrap_err().to_string();
+        assert!(
+            refusal.contains("113 bytes of memory, above the current share of 112"),
+            "{refusal}"
+        );
+        let split = WatchCharge::forced(account(), 50);
+        assert_eq!(budget.used_bytes(), 162);
         drop((open, split));
         assert_eq!(budget.used_bytes(), 0);
     }

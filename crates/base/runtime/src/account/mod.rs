@@ -12,6 +12,7 @@
 //! simulation has none, so its order of tasks does not depend on real time.
 
 mod fair_queue;
+mod memory;
 mod queues;
 mod reactor;
 mod scheduled;
@@ -27,6 +28,11 @@ use std::time::Duration;
 use holdfast_env::lock::Mutex;
 
 pub use fair_queue::FairQueue;
+pub use memory::{
+    Charge, ConnectionMemory, MemoryLimits, MemoryPool, OverShare, RequestMemory, ResponseFlow,
+    SMALL_RESPONSE_BYTES_MAX, StreamGate, WithMemory,
+};
+use memory::{Holdings, Pools};
 pub use queues::TaskClass;
 pub(crate) use reactor::schedule;
 pub use reactor::{checkpoint, poll_checkpoint};
@@ -50,6 +56,9 @@ pub struct Account(Arc<Ledger>);
 struct Ledger {
     keyspace: Arc<str>,
     cpu_nanos: AtomicU64,
+    memory: Holdings,
+    /// The pools of the node, which all its accounts share.
+    pools: Arc<Pools>,
     retained_bytes: AtomicU64,
     /// One timer for each [`Resource`].
     waits: [WaitTimer; 3],
@@ -75,11 +84,17 @@ pub struct Usage {
 
 impl Default for Accounts {
     fn default() -> Self {
-        Self { keyspaces: Arc::default(), unassigned: Account::new("".into()) }
+        Self::new(MemoryLimits::uniform(1 << 30))
     }
 }
 
 impl Accounts {
+    /// Creates the accounts of a node, which share the memory of `limits`.
+    pub fn new(limits: MemoryLimits) -> Self {
+        let unassigned = Account::new("".into(), Arc::new(Pools::new(limits)));
+        Self { keyspaces: Arc::default(), unassigned }
+    }
+
     /// Returns the account of `keyspace`, and creates it if necessary. The keyspace must exist, or
     /// clients could create any number of accounts.
     pub fn of(&self, keyspace: &str) -> Account {
@@ -91,7 +106,8 @@ impl Accounts {
             return account.clone();
         }
         let name: Arc<str> = keyspace.into();
-        keyspaces.entry(name.clone()).or_insert(Account::new(name)).clone()
+        let account = Account::new(name.clone(), self.unassigned.0.pools.clone());
+        keyspaces.entry(name).or_insert(account).clone()
     }
 
     /// Moves the calling task to the account of `keyspace`, like [`Account::enter`]. Cost: a
@@ -100,6 +116,7 @@ impl Accounts {
         if reactor::works_for_other_than(keyspace) {
             self.of(keyspace).enter();
         }
+        memory::assign_request(self, keyspace);
     }
 
     /// The account of work that belongs to no keyspace yet: handshakes, new connections, and
@@ -122,10 +139,12 @@ impl Accounts {
 }
 
 impl Account {
-    fn new(keyspace: Arc<str>) -> Self {
+    fn new(keyspace: Arc<str>, pools: Arc<Pools>) -> Self {
         Self(Arc::new(Ledger {
             keyspace,
             cpu_nanos: AtomicU64::new(0),
+            memory: Holdings::default(),
+            pools,
             retained_bytes: AtomicU64::new(0),
             waits: Default::default(),
         }))
@@ -161,7 +180,7 @@ impl Account {
     pub fn usage(&self) -> Usage {
         Usage {
             cpu: Duration::from_nanos(self.0.cpu_nanos.load(Ordering::Relaxed)),
-            memory_bytes: 0,
+            memory_bytes: self.0.memory.total() as u64,
             retained_bytes: self.0.retained_bytes.load(Ordering::Relaxed),
             cpu_wait: self.wait_timer(Resource::Cpu).total(),
             memory_wait: self.wait_timer(Resource::Memory).total(),

@@ -13,7 +13,9 @@ use axum::response::{IntoResponse, Response};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holdfast_gateway::api::{ApiError, HeldReservation};
 use holdfast_gateway::excerpt::Excerpting;
+use holdfast_gateway::metered::flow_of;
 use holdfast_grpc::{PacedBody, Reconnect, Splice};
+use holdfast_runtime::account::{RequestMemory, StreamGate};
 use holdfast_runtime::request::{Panicked, contain};
 use holdfast_runtime::spawn;
 use holdfast_wire::names::{METHODS, Message, Method};
@@ -35,6 +37,8 @@ use super::write::append;
 const PREFIX_BYTES: usize = 5;
 /// Maximum number of lines that wait for the client.
 const LINES_WAITING_MAX: usize = 4;
+/// The longest message that is converted at once, and not in pieces.
+const WHOLE_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of pieces of a long response that wait for the client.
 const PIECES_WAITING_MAX: usize = 1;
 /// Headers that are passed on to the services unchanged.
@@ -65,20 +69,29 @@ pub(super) async fn respond(
         Ok(request) => request,
         Err(status) => return refusal(&status),
     };
+    let memory = RequestMemory::current();
+    let gate = memory.as_ref().and_then(|memory| StreamGate::new(memory, flow_of(method.name)));
     let Ok(mut response) = routes.call(request).await;
     // A service encodes a very long message while it is sent, and passes that stream in the
     // response extension `Splice`. It becomes the body here.
     Splice::apply(&mut response);
     // A large response has a reservation in the node's memory budget.
     let held = response.extensions_mut().remove::<HeldReservation>();
-    let mut reader = MessageReader { reconnect, ..MessageReader::of(response) };
+    let mut reader = MessageReader { reconnect, gate, ..MessageReader::of(response) };
     if method.returns_stream {
         return lines(reader, method.response);
     }
     let length = reader.begin().await.and_then(|length| length.ok_or_else(no_response));
-    let body = length.and_then(|length| match held.is_none().then(|| reader.take(length)) {
-        Some(Some(message)) => json_of(method.response, message).map(Body::from),
-        _ => Ok(in_pieces(reader, JsonPieces::of(method.response, length), held)),
+    let body = length.and_then(|length| {
+        if held.is_none()
+            && length <= WHOLE_BYTES_MAX
+            && let Some(message) = reader.take(length)
+        {
+            return json_of(method.response, message).map(Body::from);
+        }
+        // What has arrived of the message stays in memory while the pieces are sent.
+        memory.inspect(|memory| memory.hold(reader.read.len()));
+        Ok(in_pieces(reader, JsonPieces::of(method.response, length), held))
     });
     match body {
         Ok(body) => ([(header::CONTENT_TYPE, "application/json")], body).into_response(),
@@ -91,7 +104,8 @@ pub(super) async fn respond(
 fn in_pieces(mut reader: MessageReader, pieces: JsonPieces, held: Option<HeldReservation>) -> Body {
     let (text, receiver) = mpsc::channel(PIECES_WAITING_MAX);
     let on_panic = text.clone();
-    let writing = contain(Box::pin(async move { write_pieces(&mut reader, pieces, &text).await }));
+    let writing = async move { write_pieces(&mut reader, pieces, &text, None).await };
+    let writing = contain(RequestMemory::inherit(Box::pin(writing)));
     spawn(async move {
         if let Err(Panicked(request)) = writing.await {
             // `Defect` is the error for a panic, which `contain` has caught.
@@ -105,15 +119,29 @@ fn in_pieces(mut reader: MessageReader, pieces: JsonPieces, held: Option<HeldRes
 }
 
 /// Writes the message that has begun, while it arrives. Returns whether all of it was written.
-async fn write_pieces(reader: &mut MessageReader, mut pieces: JsonPieces, text: &Text) -> bool {
+/// The pieces are charged to `memory`, unless their message is.
+async fn write_pieces(
+    reader: &mut MessageReader,
+    mut pieces: JsonPieces,
+    text: &Text,
+    memory: Option<&RequestMemory>,
+) -> bool {
     while !pieces.is_done() {
-        let piece = reader.piece(&mut pieces).await;
+        let piece = reader.piece(&mut pieces).await.map(|piece| charged(memory, piece));
         let has_failed = piece.is_err();
         if text.send(piece).await.is_err() || has_failed {
             return false;
         }
     }
     true
+}
+
+/// Charges `text` until it has been written.
+fn charged(memory: Option<&RequestMemory>, text: Bytes) -> Bytes {
+    match memory {
+        Some(memory) => memory.charge_frame(text),
+        None => text,
+    }
 }
 
 fn no_response() -> Status {
@@ -187,7 +215,7 @@ fn json_of(message: &Message, encoded: Bytes) -> Result<Vec<u8>, Status> {
 fn lines(reader: MessageReader, response: &'static Message) -> Response {
     let (lines, receiver) = mpsc::channel(LINES_WAITING_MAX);
     let on_panic = lines.clone();
-    let writing = contain(Box::pin(write_lines(reader, response, lines)));
+    let writing = contain(RequestMemory::inherit(Box::pin(write_lines(reader, response, lines))));
     spawn(async move {
         if let Err(Panicked(request)) = writing.await {
             let line = last_line(&crate::error_of(&ApiError::Defect(request)));
@@ -200,6 +228,8 @@ fn lines(reader: MessageReader, response: &'static Message) -> Response {
 }
 
 async fn write_lines(mut reader: MessageReader, response: &'static Message, lines: Text) {
+    let memory = RequestMemory::current();
+    let memory = memory.as_ref();
     loop {
         let next = tokio::select! {
             next = reader.begin() => next,
@@ -212,7 +242,7 @@ async fn write_lines(mut reader: MessageReader, response: &'static Message, line
                 None => {
                     let pieces = JsonPieces::of(response, length);
                     let has_begun = lines.send(Ok(LINE.0.into())).await.is_ok();
-                    if !has_begun || !write_pieces(&mut reader, pieces, &lines).await {
+                    if !has_begun || !write_pieces(&mut reader, pieces, &lines, memory).await {
                         return;
                     }
                     Ok(LINE.1.into())
@@ -221,7 +251,7 @@ async fn write_lines(mut reader: MessageReader, response: &'static Message, line
             Err(status) => Err(status),
         };
         let is_last = line.is_err();
-        let line = line.unwrap_or_else(|status| last_line(&status));
+        let line = charged(memory, line.unwrap_or_else(|status| last_line(&status)));
         if lines.send(Ok(line)).await.is_err() || is_last {
             return;
         }
@@ -286,12 +316,14 @@ struct MessageReader {
     status: Option<Status>,
     /// The connection that the status can close.
     reconnect: Option<Reconnect>,
+    /// Delays the messages of a stream while its earlier lines use up its share of the memory.
+    gate: Option<StreamGate>,
 }
 
 impl MessageReader {
     fn of(response: axum::http::Response<tonic::body::Body>) -> Self {
         let status = Status::from_header_map(response.headers());
-        Self { body: response.into_body(), read: Bytes::new(), status, reconnect: None }
+        Self { body: response.into_body(), read: Bytes::new(), status, reconnect: None, gate: None }
     }
 
     /// Returns the length of the next message; `None` if the call has ended without an error.
@@ -323,7 +355,7 @@ impl MessageReader {
         loop {
             let body = &mut self.body;
             let frame = std::future::poll_fn(|context| Pin::new(&mut *body).poll_frame(context));
-            match frame.await {
+            match StreamGate::pass(self.gate.as_mut(), frame).await {
                 Some(Ok(frame)) => match frame.into_data() {
                     Ok(data) => {
                         self.add(data);
@@ -363,22 +395,24 @@ impl MessageReader {
 
     /// Returns the message of `length` that has begun, if all of it has arrived.
     fn take(&mut self, length: usize) -> Option<Bytes> {
-        (self.read.len() >= length).then(|| self.read.split_to(length))
+        if self.read.len() == length {
+            // An empty rest would keep the whole frame in memory.
+            return Some(std::mem::take(&mut self.read));
+        }
+        (self.read.len() > length).then(|| self.read.split_to(length))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::time::Duration;
 
     use futures_util::{StreamExt, stream};
-    use holdfast_gateway::api::ResponseReservation;
     use holdfast_grpc::LongMessages;
+    use holdfast_runtime::account::{Account, Accounts, MemoryPool};
     use holdfast_wire::etcd::etcdserverpb::RangeResponse;
     use holdfast_wire::etcd::mvccpb::KeyValue;
     use prost::Message as _;
-    use tokio::sync::Semaphore;
 
     use super::*;
     use crate::large::Reply;
@@ -421,15 +455,15 @@ mod tests {
         assert_eq!(reader.take(2), Some("de".into()));
     }
 
-    /// Returns the text of a range with eight values of 1.5 MB, which reserves all of `room`.
-    async fn long_range(room: &Arc<Semaphore>) -> axum::body::BodyDataStream {
-        let room = room.clone();
+    /// Returns the text of a range with eight values of 1.5 MB, which holds a byte of `account`.
+    async fn long_range(account: &Account) -> axum::body::BodyDataStream {
+        let account = account.clone();
         let range = move || async move {
             let kv = KeyValue { value: vec![1; 1_500_000].into(), ..KeyValue::default() };
             let message = RangeResponse { kvs: vec![kv; 8], ..<_>::default() }.encode_to_vec();
             let prefix = [&[0][..], &(message.len() as u32).to_be_bytes()].concat();
             let parts = stream::iter([Ok(prefix.into()), Ok(message.into())]).boxed();
-            let held = ResponseReservation::of(room.try_acquire_owned().unwrap()).keep(1);
+            let held = account.charge(MemoryPool::Assembly).reserve(1).await.into();
             let reply = Reply::<()>::Streamed(LongMessages::new(parts, held)).into_response(drop);
             let mut response = Response::new(Body::empty());
             *response.extensions_mut() = reply.into_parts().2;
@@ -442,8 +476,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_long_response_is_dropped_only_if_its_client_stops_reading() {
-        let room = Arc::new(Semaphore::new(1));
-        let (mut slow, mut bytes) = (long_range(&room).await, 0);
+        let account = Accounts::default().of("a");
+        let (mut slow, mut bytes) = (long_range(&account).await, 0);
         while let Some(piece) = slow.next().await {
             let length = piece.unwrap().len() as u64;
             bytes += length;
@@ -452,11 +486,11 @@ mod tests {
         assert!(bytes > 16_000_000, "{bytes} bytes at 5 kB/s");
         drop(slow);
 
-        let mut stalled = long_range(&room).await;
+        let mut stalled = long_range(&account).await;
         stalled.next().await.unwrap().unwrap();
-        assert_eq!(room.available_permits(), 0);
+        assert_eq!(account.usage().memory_bytes, 1);
         holdfast_runtime::sleep(Duration::from_secs(121)).await;
-        assert_eq!(room.available_permits(), 1);
+        assert_eq!(account.usage().memory_bytes, 0);
         assert!(stalled.any(async |piece| piece.is_err()).await);
     }
 

@@ -31,6 +31,7 @@ use axum::{Extension, Json, Router};
 use holdfast_gateway::api::{ApiError, CallContext, Gateway};
 use holdfast_gateway::audit::Steps;
 use holdfast_gateway::{Outcome, RequestName, origin};
+use holdfast_runtime::account::RequestMemory;
 use holdfast_runtime::net::ConnectionInfo;
 use holdfast_runtime::request::{Panicked, contain};
 use holdfast_runtime::{Deadline, JoinHandle, Reactors, spawn_on};
@@ -235,8 +236,7 @@ async fn call(State(pages): State<Arc<HttpEndpoints>>, request: Request) -> Resp
     }
     // Base64 turns three bytes into four.
     let bytes_max = 2 * pages.options.message_bytes_max();
-    let arrivals = node.gateway.arrivals().of(head.extensions.get());
-    let (body, arrival) = match arrivals.read(body, bytes_max).await {
+    let (body, arrival) = match node.gateway.arrivals().read(body, bytes_max).await {
         Ok(read) => read,
         Err(error @ ApiError::TooLarge { .. }) => {
             return (StatusCode::PAYLOAD_TOO_LARGE, error.to_string()).into_response();
@@ -259,7 +259,7 @@ async fn call(State(pages): State<Arc<HttpEndpoints>>, request: Request) -> Resp
     };
     let response = arrived.serve(Box::pin(response), |it| Outcome::Http(it.status().as_u16()));
     let thread = pages.threads.json().next_handle();
-    let mut serving = AbortOnDrop(spawn_on(thread, contain(response)));
+    let mut serving = AbortOnDrop(spawn_on(thread, contain(RequestMemory::inherit(response))));
     match (&mut serving.0).await {
         Ok(Ok(response)) => response,
         Ok(Err(Panicked(id))) => json::refusal(&crate::error_of(&ApiError::Defect(id))),

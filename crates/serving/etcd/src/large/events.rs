@@ -13,13 +13,15 @@
 //! etcd's `prev_kv`, and `previous` says whether the client wants it.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use holdfast_gateway::api::{ApiError, Header};
 use holdfast_gateway::auth::Identity;
 use holdfast_grpc::LongMessages;
 use holdfast_kv::{Event as Change, RevisionEvents};
+use holdfast_runtime::account::{Charge, RequestMemory};
 use holdfast_runtime::request::contain;
-use holdfast_runtime::spawn;
+use holdfast_runtime::{Deadline, spawn};
 use holdfast_wire::etcd::etcdserverpb::WatchResponse;
 use holdfast_wire::etcd::mvccpb::Event;
 use prost::Message;
@@ -60,11 +62,7 @@ impl Service {
         // The watch is authorized for these keys, and outlives the token that it was opened with.
         context.call.identity = Identity::system();
         let reader = PinnedReader::new(&self, &context, header, false);
-        // Waits for a reservation in the node's memory budget for responses.
-        let held = self
-            .gateway
-            .reserve_response(&context.keyspace, WORKING_BYTES, reader.deadline())
-            .await?;
+        let held = self.reserve_for_watch(WORKING_BYTES).await?;
         let events = std::mem::take(&mut response.events);
         let part_bytes = part_bytes(&response, fragment_bytes);
         let mut parts = Vec::new();
@@ -73,14 +71,13 @@ impl Service {
                 parts.push((PartSource::Events(events[part].to_vec()), measure));
             }
         }
-        Ok(messages(&response, parts, fragment_bytes.is_some())?.send(reader, held))
+        Ok(messages(&response, parts, fragment_bytes.is_some())?.send(reader, held.into()))
     }
 
     /// Returns `response` with the events of `revisions`, some of which are packed into runs.
     ///
     /// A separate task prepares it, because a stream is polled only while its client reads, and
-    /// would keep its permit meanwhile. Only a few watches at a time get a permit to send a bulk
-    /// deletion.
+    /// would keep its memory meanwhile.
     pub(crate) async fn with_runs(
         self,
         context: RequestContext,
@@ -92,12 +89,12 @@ impl Service {
     ) -> Result<LongMessages, RequestError> {
         let plan = self.plan_runs(context, header, response, revisions, previous, fragment_bytes);
         let (mut sender, planned) = oneshot::channel();
-        spawn(contain(Box::pin(async move {
+        spawn(contain(RequestMemory::inherit(Box::pin(async move {
             tokio::select! {
                 messages = plan => drop(sender.send(messages)),
                 () = sender.closed() => {}
             }
-        })));
+        }))));
         planned.await.map_err(|_| ApiError::Internal("cannot prepare the events".into()))?
     }
 
@@ -112,12 +109,8 @@ impl Service {
     ) -> Result<LongMessages, RequestError> {
         context.call.identity = Identity::system();
         let reader = PinnedReader::new(&self, &context, header, false);
-        let permit = self.gateway.bulk_watch_permit(&context.keyspace).await;
         let working_bytes = if previous { WORKING_BYTES } else { PART_BYTES };
-        let held = self
-            .gateway
-            .reserve_response(&context.keyspace, working_bytes, reader.deadline())
-            .await?;
+        let held = self.reserve_for_watch(working_bytes).await?;
         let part_bytes = part_bytes(&response, fragment_bytes);
         let mut parts = Vec::new();
         for revision in revisions {
@@ -132,8 +125,12 @@ impl Service {
                 }
             }
         }
-        Ok(messages(&response, parts, fragment_bytes.is_some())?
-            .send_with_permit(reader, held, permit))
+        Ok(messages(&response, parts, fragment_bytes.is_some())?.send(reader, held.into()))
+    }
+
+    /// Waits for the working memory of a response. A watch has no deadline, and only falls behind.
+    async fn reserve_for_watch(&self, bytes: usize) -> Result<Charge, ApiError> {
+        self.gateway.reserve_response(bytes, Deadline::after(Duration::MAX)).await
     }
 }
 

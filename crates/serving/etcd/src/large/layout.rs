@@ -155,21 +155,11 @@ impl ResponseLayout {
 
     /// Returns the second pass, which produces each part when the transport asks for it.
     pub fn send(self, reader: PinnedReader, held: HeldReservation) -> LongMessages {
-        self.send_with_permit(reader, held, ())
-    }
-
-    /// As [`ResponseLayout::send`], and keeps `permit` until the messages are sent or dropped.
-    pub fn send_with_permit(
-        self,
-        reader: PinnedReader,
-        held: HeldReservation,
-        permit: impl Send + 'static,
-    ) -> LongMessages {
-        let state = (self.parts.into_iter(), reader, permit);
-        let parts = stream::unfold(state, |(mut parts, reader, permit)| async move {
+        let state = (self.parts.into_iter(), reader);
+        let parts = stream::unfold(state, |(mut parts, reader)| async move {
             let encoded = parts.next()?.encode(&reader).await;
             let encoded = encoded.map_err(|failure| Status::from(reader.client_error(failure)));
-            Some((encoded, (parts, reader, permit)))
+            Some((encoded, (parts, reader)))
         });
         LongMessages::new(parts.boxed(), held)
     }

@@ -30,17 +30,18 @@ mod skeleton;
 mod sorted;
 
 use futures_util::FutureExt;
-use holdfast_gateway::api::{ApiError, Header, HeldReservation, ReadOptions};
+use holdfast_gateway::api::{ApiError, Header, HeldReservation, ReadOptions, try_hold_response};
 use holdfast_grpc::{LongMessages, Splice};
 use holdfast_kv::Entry;
 use holdfast_kv::command::{EtcdRange, EtcdTxn};
-use holdfast_model::limits::REQUEST_BYTES_MAX;
+use holdfast_model::limits::{REQUEST_BYTES_MAX, RESPONSE_MEMORY_BYTES_MAX};
+use holdfast_runtime::account::RequestMemory;
 use holdfast_wire::etcd::etcdserverpb::RangeResponse;
 use tonic::Response;
 
 use crate::call::{RequestContext, RequestError, Service};
 use crate::key_value;
-use crate::kv::{single_range_txn, with_reservation};
+use crate::kv::single_range_txn;
 pub(crate) use plan::ResponseKind;
 use plan::{ExecutedSkeleton, PlanError, Planner, encode_in_parts};
 use reader::{Page, PagedScan, PinnedReader, is_in_key_order};
@@ -52,13 +53,15 @@ const FIRST_PAGE_BYTES: u64 = REQUEST_BYTES_MAX as u64 - (1 << 20);
 const PAGE_KEYS_MAX: i64 = 2_000;
 /// Memory that a response reserves for the part that it is reading or sending.
 const WORKING_BYTES: usize = 4 << 20;
+/// The longest range that is encoded at once, and not in parts.
+const WHOLE_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of times that a read starts again because its revision was compacted.
 const RESTARTS_MAX: usize = 2;
 
 /// A response of type `T`.
 pub(crate) enum Reply<T> {
-    /// It is in memory, which is reserved if the response is not small.
-    InMemory(T, Option<HeldReservation>),
+    /// It is in memory.
+    InMemory(T),
     /// It is read while it is sent.
     Streamed(LongMessages),
 }
@@ -70,7 +73,7 @@ impl<T> Reply<T> {
         T: Default,
     {
         match self {
-            Self::InMemory(message, held) => with_reservation((convert(message), held)),
+            Self::InMemory(message) => Response::new(convert(message)),
             Self::Streamed(message) => {
                 let mut response = Response::new(convert(T::default()));
                 // Tells the transport to send `message` as the body.
@@ -107,43 +110,46 @@ impl Service {
         if scan.ends_with(&first) {
             let mut entries = first.entries;
             let bytes = entries.iter().map(Entry::weight).sum();
-            let Ok(held) = self.gateway.try_reserve_read(&context.keyspace, bytes) else {
+            if !try_hold_response(bytes) {
                 return Ok(None);
-            };
+            }
             // Sorts the entries and applies the limit. `more` is whether any were cut off.
             let more = range.arrange(&mut entries);
             let count = if more { reader().count(range).await? } else { entries.len() as i64 };
             let kvs = entries.into_iter().map(key_value).collect();
             let response = RangeResponse { header, kvs, more, count };
             return self
-                .range_reply(context, read_at, response, held, response_kind)
+                .range_reply(context, read_at, response, bytes, response_kind)
                 .await
                 .map(Some);
         }
-        let held = self
-            .gateway
-            .reserve_response(&context.keyspace, WORKING_BYTES, context.call.deadline)
-            .now_or_never();
+        let held =
+            self.gateway.reserve_response(WORKING_BYTES, context.call.deadline).now_or_never();
         let Some(held) = held.transpose()? else { return Ok(None) };
         let reader = reader();
         let count = reader.count(range).await?;
         let counted = RangeResponse { header, count, ..RangeResponse::default() };
         let layout = Box::pin(Planner::new(&reader).range(range, &counted, Some(first))).await?;
-        Ok(Some(Reply::Streamed(response_kind.frame(layout)?.send(reader, held))))
+        Ok(Some(Reply::Streamed(response_kind.frame(layout)?.send(reader, held.into()))))
     }
 
-    /// Returns the reply for a range that is in memory. `held` is `None` if it is small.
+    /// Returns the reply for a range that is in memory, and whose entries have `bytes`.
     pub(crate) async fn range_reply(
         &self,
         context: &RequestContext,
         read_at: Header,
         response: RangeResponse,
-        held: Option<HeldReservation>,
+        bytes: usize,
         response_kind: ResponseKind,
     ) -> Result<Reply<RangeResponse>, RequestError> {
-        let Some(held) = held else { return Ok(Reply::InMemory(response, None)) };
+        let memory = RequestMemory::current().filter(|_| bytes > WHOLE_BYTES_MAX);
+        let Some(held) = memory.and_then(|memory| memory.take_held()) else {
+            return Ok(Reply::InMemory(response));
+        };
         let layout = response_kind.frame(Box::pin(encode_in_parts(response)).await)?;
-        Ok(Reply::Streamed(layout.send(PinnedReader::new(self, context, read_at, false), held)))
+        Ok(Reply::Streamed(
+            layout.send(PinnedReader::new(self, context, read_at, false), held.into()),
+        ))
     }
 
     /// Executes a transaction whose response did not fit into one read, or into the free memory.
@@ -160,15 +166,12 @@ impl Service {
         loop {
             let context =
                 if reads.is_some() { self.with_renewed_deadline(context) } else { context.clone() };
-            let held = self
-                .gateway
-                .reserve_response(&context.keyspace, WORKING_BYTES, context.call.deadline)
-                .await?;
+            let held = self.gateway.reserve_response(WORKING_BYTES, context.call.deadline).await?;
             let (header, outcome) = self.run(&context, skeleton.clone(), reads.clone()).await?;
             let reader = PinnedReader::new(self, &context, header, outcome.changed);
             let response = self.response_builder(&context).txn(&header, outcome);
             let executed = ExecutedSkeleton { txn, skeleton: &skeleton, response: &response };
-            let planned = self.plan(&reader, executed, response_kind, held).await;
+            let planned = self.plan(&reader, executed, response_kind, held.into()).await;
             match planned.map_err(|failure| reader.client_error(failure)) {
                 Err(failure) if failure.is_compacted() && restarts < RESTARTS_MAX => restarts += 1,
                 planned => return planned.map(Reply::Streamed),
@@ -200,10 +203,11 @@ impl Service {
             layout => return Ok(layout?.send(reader.clone(), held)),
         }
         let reservation =
-            self.gateway.reserve_max_response(reader.keyspace(), reader.deadline()).await?;
+            self.gateway.reserve_response(RESPONSE_MEMORY_BYTES_MAX, reader.deadline()).await?;
         let mut planner = Planner::with_sort_memory(reader, reservation.bytes());
         let layout = planner.response(executed, response_kind).await?;
-        Ok(layout.send(reader.clone(), reservation.keep(planner.sort_bytes() + WORKING_BYTES)))
+        let held = HeldReservation::of(reservation, planner.sort_bytes() + WORKING_BYTES);
+        Ok(layout.send(reader.clone(), held))
     }
 }
 

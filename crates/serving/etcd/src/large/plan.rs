@@ -194,8 +194,7 @@ impl<'a> Planner<'a> {
         use EtcdOperation::{DeleteRange, Put, Range, Txn};
         if step == stripped {
             let mut layout = ResponseLayout::of(result);
-            let (gateway, keyspace) = (self.reader.gateway(), self.reader.keyspace());
-            layout.hold(gateway.reserve_write_response(keyspace, result.encoded_len()));
+            layout.hold([self.reader.gateway().charge_response(result.encoded_len())]);
             return Ok(layout);
         }
         Ok(match (&step.operation, &stripped.operation, &result.response) {
@@ -250,8 +249,7 @@ impl<'a> Planner<'a> {
                 split(kvs.iter().map(|kv| SizeAndHash::of(field, kv)), PART_BYTES)
             {
                 let kvs = &kvs[part];
-                match self.reader.gateway().try_reserve_spare(self.reader.keyspace(), measure.bytes)
-                {
+                match self.reader.gateway().try_reserve_spare(measure.bytes) {
                     Some(held) => {
                         layout.encode(field, kvs, measure).await;
                         layout.hold([held]);

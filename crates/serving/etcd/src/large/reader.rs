@@ -61,10 +61,6 @@ impl PinnedReader {
         Self { service: service.clone(), context: context.clone(), header, has_changed, timeout }
     }
 
-    pub fn keyspace(&self) -> &str {
-        &self.context.keyspace
-    }
-
     pub fn gateway(&self) -> &Gateway {
         &self.service.gateway
     }

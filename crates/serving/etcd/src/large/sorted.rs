@@ -100,8 +100,7 @@ impl Sorter {
                 return Err(PlanError::SortMemory { bytes_max });
             }
             if self.reserved_bytes.is_none() && bytes > held_bytes {
-                let spare =
-                    reader.gateway().try_reserve_spare(reader.keyspace(), bytes - held_bytes);
+                let spare = reader.gateway().try_reserve_spare(bytes - held_bytes);
                 held.push(spare.ok_or(PlanError::SortMemory { bytes_max })?);
                 held_bytes = bytes;
             }

@@ -79,7 +79,7 @@ impl Mark {
             bytes_max: page.bytes_max,
             ..BackupReadRequest::default()
         };
-        Ok(self.gateway.backup_read(&system_call(deadline), request).await?.page)
+        self.gateway.backup_read(&system_call(deadline), request).await
     }
 }
 

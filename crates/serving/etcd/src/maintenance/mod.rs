@@ -25,6 +25,7 @@ use holdfast_kv::command::{EtcdAlarm, EtcdAlarmKind};
 use holdfast_kv::{Alarm, Outcome};
 use holdfast_model::Revision;
 use holdfast_runtime::Deadline;
+use holdfast_runtime::account::MemoryPool;
 use holdfast_wire::etcd::etcdserverpb::alarm_request::AlarmAction;
 use holdfast_wire::etcd::etcdserverpb::downgrade_request::DowngradeAction;
 use holdfast_wire::etcd::etcdserverpb::{
@@ -112,7 +113,7 @@ impl maintenance_server::Maintenance for Service {
         let started = self.gateway.now();
         let context = self.context_with_role(RequiredRole::Administrator, &request).await?;
         // A snapshot is charged to the node's memory budget for incoming requests.
-        let budget = self.gateway.arrivals().of(request.extensions().get());
+        let budget = self.gateway.accounts().charge_of_request(MemoryPool::Requests);
         let result =
             snapshot::snapshot(self.clone(), context, budget, self.cluster_version()).await;
         self.finish_request(Operation::Cluster, None, started, result)

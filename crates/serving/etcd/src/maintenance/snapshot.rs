@@ -10,7 +10,7 @@ use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use holdfast_etcdfile::{Batch, Index, Step, WriteError, Writer};
 use holdfast_gateway::api::ApiError;
-use holdfast_gateway::{ReceiveBudget, ReceiveReservation};
+use holdfast_runtime::account::Charge;
 use holdfast_runtime::request::{RequestId, contained};
 use holdfast_runtime::thread;
 use holdfast_wire::etcd::etcdserverpb::SnapshotResponse;
@@ -52,11 +52,11 @@ struct Snapshot {
 pub(super) async fn snapshot(
     service: Service,
     context: RequestContext,
-    budget: ReceiveBudget,
+    budget: Charge,
     version: String,
 ) -> Result<BoxStream<'static, Result<SnapshotResponse, Status>>, RequestError> {
     let keys_max = service.gateway.limits().transaction_operations_max;
-    let mut memory = SnapshotMemory::new(&budget)?;
+    let mut memory = SnapshotMemory::new(budget)?;
     let (mut state, mut keys) = SnapshotReader::begin(service, context).await?;
     // Leases and users have no history, so they are read as soon after the revision as possible.
     let auth = state.auth().await?;
@@ -127,17 +127,11 @@ impl Snapshot {
 }
 
 /// A snapshot's share of `admission.node_bytes_max`, which is returned when this is dropped.
-struct SnapshotMemory {
-    budget: ReceiveBudget,
-    /// The reservation in `budget`. An `ReceiveReservation` usually accounts for a request that is
-    /// being received.
-    taken: ReceiveReservation,
-    bytes: usize,
-}
+struct SnapshotMemory(Charge);
 
 impl SnapshotMemory {
-    fn new(budget: &ReceiveBudget) -> Result<Self, ApiError> {
-        let mut memory = Self { budget: budget.clone(), taken: budget.begin(usize::MAX), bytes: 0 };
+    fn new(charge: Charge) -> Result<Self, ApiError> {
+        let mut memory = Self(charge);
         memory.grow_to(0)?;
         Ok(memory)
     }
@@ -145,21 +139,19 @@ impl SnapshotMemory {
     /// Takes the memory of the buffers and of an index of `index_bytes`.
     fn grow_to(&mut self, index_bytes: usize) -> Result<(), ApiError> {
         let bytes = index_bytes.saturating_add(BUFFER_BYTES);
-        if bytes <= self.bytes {
+        if bytes <= self.0.bytes() {
             return Ok(());
         }
-        // Reserved only during this call, to check that `HEADROOM_BYTES` stay free.
-        let mut headroom = self.budget.begin(usize::MAX);
         // etcd's clients would show `Overloaded` only as "too many requests".
-        headroom.add(HEADROOM_BYTES).and_then(|()| self.taken.add(bytes - self.bytes)).map_err(|_| {
+        self.0.try_grow(bytes - self.0.bytes() + HEADROOM_BYTES).map_err(|_| {
             ApiError::FailedPrecondition(format!(
-                "the snapshot needs at least {} MiB of memory, which is more than this node has \
-                 left of admission.node_bytes_max, or of a tenant's half of it; use `holdfast \
-                 etcd export`, wait for other snapshots to finish, or raise the limit",
+                "the snapshot needs at least {} MiB of memory, which is more than its keyspace \
+                 has left of admission.node_bytes_max on this node; use `holdfast etcd export`, \
+                 wait for other snapshots to finish, or raise the limit",
                 bytes.div_ceil(1 << 20)
             ))
         })?;
-        self.bytes = bytes;
+        self.0.resize(bytes);
         Ok(())
     }
 }
@@ -171,18 +163,22 @@ fn inconsistent_keys(error: WriteError) -> ApiError {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_runtime::account::{Accounts, MemoryLimits, MemoryPool};
+
     use super::*;
 
     #[test]
     fn index_beyond_the_budget_refers_to_export_and_leaves_room_for_requests() {
-        let budget = ReceiveBudget::new(20 << 20);
-        let mut memory = SnapshotMemory::new(&budget).unwrap();
-        memory.grow_to(8 << 20).unwrap();
-        let refused = crate::error_of(&memory.grow_to((8 << 20) + 1).unwrap_err());
+        // A keyspace gets 7/9 of the limit.
+        let accounts = Accounts::new(MemoryLimits::uniform(27 << 20));
+        let charge = || accounts.charge_of_request(MemoryPool::Requests);
+        let mut memory = SnapshotMemory::new(charge()).unwrap();
+        memory.grow_to(9 << 20).unwrap();
+        let refused = crate::error_of(&memory.grow_to((9 << 20) + 1).unwrap_err());
         assert!(refused.message().contains("`holdfast etcd export`"), "{refused:?}");
-        assert!(SnapshotMemory::new(&budget).is_err());
-        budget.begin(HEADROOM_BYTES).add(HEADROOM_BYTES).unwrap();
+        assert!(SnapshotMemory::new(charge()).is_err());
+        charge().try_grow(HEADROOM_BYTES).unwrap();
         drop(memory);
-        assert!(SnapshotMemory::new(&budget).is_ok());
+        assert!(SnapshotMemory::new(charge()).is_ok());
     }
 }

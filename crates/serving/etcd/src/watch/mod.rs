@@ -96,9 +96,7 @@ impl watch_server::Watch for Service {
             let response = multiplexer.next().await?;
             Some((response, multiplexer))
         });
-        let mut response = Response::new(self.until_leader_lost(&context, responses.boxed()));
-        response.extensions_mut().insert(splice);
-        Ok(response)
+        Ok(splice.encode(self.until_leader_lost(&context, responses.boxed())))
     }
 }
 

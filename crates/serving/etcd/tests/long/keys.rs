@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
-use holdfast_runtime::Deadline;
+use holdfast_runtime::account::MemoryPool;
 use holdfast_wire::etcd::etcdserverpb::range_request::SortTarget;
 use holdfast_wire::etcd::etcdserverpb::request_op::Request as Step;
 use holdfast_wire::etcd::etcdserverpb::response_op::Response as Part;
@@ -64,7 +64,9 @@ async fn a_range_is_read_in_parts_while_other_answers_take_the_room_for_single_r
     for key in &names {
         put(&mut kv, key, &"x".repeat(500_000)).await;
     }
-    let others = running.node.gateway().try_reserve_read("", usize::MAX).unwrap();
+    let gateway = running.node.gateway();
+    let mut others = gateway.accounts().of("default").charge(MemoryPool::Responses);
+    others.resize(1 << 40);
     let found = range(&mut kv, all()).await;
     assert_eq!((keys(&found), found.count, found.more), (names.to_vec(), 3, false));
     drop(others);
@@ -80,8 +82,10 @@ async fn a_transaction_that_reads_much_is_answered_once_there_is_room() {
         put(&mut kv, key, &"x".repeat(500_000)).await;
     }
     let reads = || TxnRequest { success: vec![step(Step::RequestRange(all()))], ..<_>::default() };
-    let small = gateway.try_reserve_read("", usize::MAX).unwrap();
-    let large = gateway.reserve_response("", usize::MAX, Deadline::after(PATIENCE)).await.unwrap();
+    let mut small = gateway.accounts().of("default").charge(MemoryPool::Responses);
+    small.resize(1 << 40);
+    let mut large = gateway.accounts().of("default").charge(MemoryPool::Assembly);
+    large.resize(1 << 40);
     let mut late = Request::new(reads());
     late.set_timeout(Duration::from_millis(300));
     assert!(soon(kv.txn(late)).await.is_err(), "others take all the room");

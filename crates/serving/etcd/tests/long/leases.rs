@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use holdfast_gateway::api::{CallContext, Lease as _, LeaseGrant};
 use holdfast_model::LeaseId;
 use holdfast_model::limits::LEASES_LISTED_MAX;
+use holdfast_runtime::account::MemoryPool;
 use holdfast_runtime::{Deadline, sleep};
 use holdfast_testnode::race;
 use holdfast_wire::etcd::etcdserverpb::request_op::Request as Step;
@@ -184,7 +185,8 @@ async fn a_list_that_takes_several_reads_waits_until_other_large_answers_were_se
         let granted = join_all(some.iter().map(|id| gateway.grant(&call, grant(id)))).await;
         assert!(granted.iter().all(Result::is_ok), "{granted:?}");
     }
-    let others = gateway.reserve_response("", usize::MAX, deadline).await.unwrap();
+    let mut others = gateway.accounts().of("default").charge(MemoryPool::Assembly);
+    others.resize(1 << 40);
     let mut late = Request::new(LeaseLeasesRequest {});
     late.set_timeout(Duration::from_millis(300));
     assert!(soon(leases.lease_leases(late)).await.is_err(), "others take all the room");

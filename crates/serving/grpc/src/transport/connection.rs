@@ -14,7 +14,10 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use holdfast_runtime::account::{SharedAccount, TaskClass};
+use holdfast_gateway::metered::{MeteredBody, flow_of};
+use holdfast_runtime::account::{
+    ConnectionMemory, RequestMemory, ResponseFlow, SharedAccount, StreamGate, TaskClass,
+};
 use holdfast_runtime::net::ConnectionInfo;
 use holdfast_runtime::timeout;
 use http::{Request, Response};
@@ -26,14 +29,18 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::Status;
 
 use super::contained::{ResponseBody, Serving};
-use super::port::{Port, Router};
+use super::port::{Port, Router, is_grpc, refuse_stream};
 use super::reconnect::Reconnect;
+use super::socket::Socket;
 use crate::call::time_limit;
 
 /// HTTP/2 window of one stream, bytes; that of a connection is twice as large.
 const WINDOW_BYTES: u32 = 2 * 1024 * 1024;
-/// Maximum number of streams of one connection.
-const STREAMS_MAX: u32 = 4_096;
+/// The bytes of a stream that HTTP/2 may buffer before it stops polling for more.
+const SEND_BUFFER_BYTES: usize = 64 * 1024;
+/// Maximum number of streams that the client has reset before the node has begun them. More are
+/// taken for a rapid reset attack, and close the connection.
+const RESET_STREAMS_MAX: usize = 4_096;
 /// Idle time after which a ping checks whether a connection is alive.
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
 /// Timeout of that ping.
@@ -63,12 +70,19 @@ pub(super) async fn serve(
         Some(tenancy) if tenancy.is_certified => port.accounts().of(&tenancy.name),
         _ => port.accounts().unassigned().clone(),
     });
-    let serving = pin!(serve_in(account.clone(), port, stream, ends, closing));
-    account.schedule(TaskClass::Client, serving).await;
+    let memory = ConnectionMemory::default();
+    let serving = pin!(serve_in(account.clone(), memory.clone(), port, stream, ends, closing));
+    let stalled = pin!(memory.until_stalled());
+    if let Either::Right(_) = account.schedule(TaskClass::Client, select(serving, stalled)).await {
+        tracing::warn!(
+            "closed a client connection: it has stopped reading, and others wait for its memory"
+        );
+    }
 }
 
 async fn serve_in(
     account: SharedAccount,
+    memory: ConnectionMemory,
     port: Port,
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     ends: ConnectionInfo,
@@ -83,10 +97,8 @@ async fn serve_in(
     }
     // No lock: a panic while one is held would end the node, not only the request.
     let router = RefCell::new(Router::new(port, ends, reconnect.clone()));
-    let service = service_fn(move |request: Request<Incoming>| {
-        let limit = time_limit(request.headers());
-        with_timeout(router.borrow_mut().respond(request), limit)
-    });
+    let stream = Socket::new(stream, memory.clone());
+    let service = service_fn(move |request| respond(&mut router.borrow_mut(), &memory, request));
     let connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
     let served = match select(select(pin!(closing), pin!(reconnect.due())), connection).await {
         Either::Left((_, mut connection)) => {
@@ -104,6 +116,34 @@ async fn serve_in(
     }
 }
 
+/// Starts a request, whose stream and response are charged to `connection` and to its keyspace.
+fn respond(
+    router: &mut Router,
+    connection: &ConnectionMemory,
+    request: Request<Incoming>,
+) -> impl Future<Output = Result<Response<MeteredBody<ResponseBody>>, Infallible>> + use<> {
+    let limit = time_limit(request.headers());
+    let is_page = !is_grpc(&request);
+    let method = request.uri().path().rsplit('/').next().unwrap_or_default();
+    let flow = if is_page { ResponseFlow::Single } else { flow_of(method) };
+    let is_watch = flow == ResponseFlow::Events || is_page && method == "watch";
+    let (serving, memory) = match connection.begin_request(is_watch) {
+        Ok(memory) => (router.respond(request), Some(memory)),
+        Err(over) => (refuse_stream(&request, is_watch, over), None),
+    };
+    let gate = memory.as_ref().and_then(|memory| StreamGate::new(memory, flow));
+    async move {
+        let serving = pin!(with_timeout(serving, limit));
+        let response = RequestMemory::scope(memory.clone(), serving).await?;
+        Ok(response.map(|body| {
+            if is_page {
+                return MeteredBody::of_page(body, memory);
+            }
+            MeteredBody::new(body, memory, gate)
+        }))
+    }
+}
+
 /// Returns the settings of a connection. It may use HTTP/1.1 if the port serves plain HTTP
 /// (`has_pages`).
 fn builder(executor: Executor, has_pages: bool) -> Builder<Executor> {
@@ -117,10 +157,13 @@ fn builder(executor: Executor, has_pages: bool) -> Builder<Executor> {
         .auto_date_header(false)
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(2 * WINDOW_BYTES)
-        .max_concurrent_streams(STREAMS_MAX)
+        .max_send_buf_size(SEND_BUFFER_BYTES)
+        // Clients wait silently behind a limit. Streams are charged instead, and refused if they do
+        // not fit.
+        .max_concurrent_streams(None)
         // A client may cancel all its requests while the node is busy. With a lower limit, a few
         // cancellations would close the connection, and with it the client's watches.
-        .max_pending_accept_reset_streams(STREAMS_MAX as usize)
+        .max_pending_accept_reset_streams(RESET_STREAMS_MAX)
         // These are counted over the whole life of a connection, which may be months.
         .max_local_error_reset_streams(None)
         .keep_alive_interval(KEEP_ALIVE)

@@ -85,8 +85,7 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> S::Future {
-        let frames =
-            FrameReader::new(self.message_bytes_max, self.arrivals.of(request.extensions().get()));
+        let frames = FrameReader::new(self.message_bytes_max, self.arrivals.clone());
         let to_status = self.to_status;
         self.service.call(request.map(|body| Guarded {
             body,
@@ -224,6 +223,7 @@ impl FrameReader {
             self.arrival.as_mut().map_or(Ok(()), |arrival| arrival.add(skip))?;
             data = data.get(skip..).unwrap_or_default();
             if self.message_bytes == 0 {
+                self.arrival.iter_mut().for_each(ReceiveReservation::keep_until_response);
                 data = self.read_prefix(data)?;
             }
         }
@@ -281,11 +281,16 @@ impl FrameReader {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
+    use holdfast_runtime::account::{Accounts, MemoryLimits};
 
     use super::*;
 
+    fn budget(bytes: usize) -> ReceiveBudget {
+        ReceiveBudget::new(Accounts::new(MemoryLimits::uniform(bytes)))
+    }
+
     fn reader() -> FrameReader {
-        FrameReader::new(10, ReceiveBudget::new(10))
+        FrameReader::new(10, budget(10))
     }
 
     fn message(length: u32) -> Vec<u8> {
@@ -361,7 +366,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn what_is_held_of_long_messages_has_a_bound_and_an_end() {
-        let arrivals = ReceiveBudget::new(150_000);
+        let arrivals = budget(150_000);
         let part = || Bytes::from(message(200_000)).slice(..100_000);
         let mut first = guarded(vec![part()], &arrivals);
         assert!(next(&mut first).await.is_ok());
@@ -375,7 +380,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_message_may_take_its_time_while_there_is_room() {
-        let arrivals = ReceiveBudget::new(1_000_000);
+        let arrivals = budget(1_000_000);
         let part = || Bytes::from(message(600_000)).slice(..300_000);
         let mut slow = guarded(vec![part()], &arrivals);
         assert!(next(&mut slow).await.is_ok());
@@ -388,7 +393,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_stream_that_is_silent_after_a_long_message_holds_nothing() {
-        let arrivals = ReceiveBudget::new(150_000);
+        let arrivals = budget(150_000);
         let long = || Bytes::from(message(100_000));
         let mut silent = guarded(vec![long()], &arrivals);
         assert!(next(&mut silent).await.is_ok());

@@ -5,7 +5,8 @@
 //! * [`limit`] shares the limit on connections among the clients.
 //! * [`authority`] repairs the first request of old etcd clients.
 //! * [`joining`] merges small frames, so that flow control applies to bursts of small messages.
-//! * [`connection`] runs the HTTP server.
+//! * [`socket`] stops reading requests while the client reads no responses.
+//! * [`connection`] runs the HTTP server, and charges streams and responses to their keyspace.
 //! * [`port`] routes the request to its service.
 //! * [`guard`] checks the size and framing of its messages.
 //!
@@ -27,6 +28,7 @@ mod paced;
 mod port;
 mod reconnect;
 mod shutdown;
+mod socket;
 mod splice;
 
 pub use accept::Acceptor;

@@ -170,10 +170,8 @@ mod tests {
     use std::future::poll_fn;
     use std::sync::atomic::{AtomicBool, Ordering};
 
-    use tokio::sync::Semaphore;
-
     use super::*;
-    use holdfast_gateway::api::ResponseReservation;
+    use holdfast_runtime::account::{Account, Accounts, MemoryPool};
     use holdfast_runtime::request::survivable;
 
     async fn next(leaving: &mut PacedBody<tonic::body::Body>) -> Option<Result<Bytes, Status>> {
@@ -181,17 +179,22 @@ mod tests {
         Some(frame.map(|frame| frame.into_data().unwrap()))
     }
 
-    fn answer(text: &str, room: &Arc<Semaphore>) -> PacedBody<tonic::body::Body> {
+    fn answer(text: &str, account: &Account) -> PacedBody<tonic::body::Body> {
         let body = tonic::body::Body::new(text.to_owned());
-        let taken = room.clone().try_acquire_many_owned(10).unwrap();
-        PacedBody::new(body, Some(ResponseReservation::of(taken).keep(10)))
+        PacedBody::new(body, Some(held(account)))
+    }
+
+    fn held(account: &Account) -> HeldReservation {
+        let mut charge = account.clone().charge(MemoryPool::Assembly);
+        charge.resize(10);
+        charge.into()
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_large_answer_leaves_whole_however_slowly_it_is_read() {
-        let room = Arc::new(Semaphore::new(10));
+        let account = Accounts::default().of("a");
         let text: String = (0..PIECE_BYTES).map(|at| format!("{at} ")).collect();
-        let mut leaving = answer(&text, &room);
+        let mut leaving = answer(&text, &account);
         let mut read = Vec::new();
         while let Some(piece) = next(&mut leaving).await {
             let piece = piece.unwrap();
@@ -200,14 +203,14 @@ mod tests {
             sleep(PIECE_MAX - Duration::from_secs(1)).await;
         }
         assert!(read == text.as_bytes() && leaving.is_end_stream());
-        assert_eq!(room.available_permits(), 0);
+        assert_eq!(account.usage().memory_bytes, 10);
         drop(leaving);
-        assert_eq!(room.available_permits(), 10);
+        assert_eq!(account.usage().memory_bytes, 0);
     }
 
     #[tokio::test]
     async fn other_tasks_run_between_the_pieces_of_a_large_answer() {
-        let mut leaving = answer(&"x".repeat(4 * PIECE_BYTES), &Arc::new(Semaphore::new(10)));
+        let mut leaving = answer(&"x".repeat(4 * PIECE_BYTES), &Accounts::default().of("a"));
         next(&mut leaving).await.unwrap().unwrap();
         for _ in 0..3 {
             let other = spawn(async {});
@@ -244,14 +247,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_answer_that_is_not_read_gives_back_its_room_and_its_memory() {
-        let (room, memory) = (Arc::new(Semaphore::new(10)), Arc::<AtomicBool>::default());
-        let taken = room.clone().try_acquire_many_owned(10).unwrap();
+        let (account, memory) = (Accounts::default().of("a"), Arc::<AtomicBool>::default());
         let body = tonic::body::Body::new(Keeps { memory: memory.clone(), has_said: false });
-        let mut leaving = PacedBody::new(body, Some(ResponseReservation::of(taken).keep(10)));
+        let mut leaving = PacedBody::new(body, Some(held(&account)));
         assert_eq!(next(&mut leaving).await.unwrap().unwrap().len(), PIECE_BYTES);
-        assert_eq!(room.available_permits(), 0);
+        assert_eq!(account.usage().memory_bytes, 10);
         sleep(3 * PIECE_MAX).await;
-        assert_eq!((room.available_permits(), Arc::strong_count(&memory)), (10, 1));
+        assert_eq!((account.usage().memory_bytes, Arc::strong_count(&memory)), (0, 1));
         assert!(memory.load(Ordering::Relaxed), "a panic would have ended the node");
         assert_eq!(next(&mut leaving).await.unwrap().unwrap_err().code(), tonic::Code::Aborted);
     }

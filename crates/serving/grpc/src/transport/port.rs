@@ -18,12 +18,13 @@
 use std::convert::Infallible;
 use std::future::ready;
 use std::sync::Arc;
+use std::time::Duration;
 
-use holdfast_gateway::api::Gateway;
+use holdfast_gateway::api::{ApiError, Gateway};
 use holdfast_gateway::roles::is_for_tenants;
 use holdfast_gateway::{DrainingBody, RequestName};
 use holdfast_runtime::Stop;
-use holdfast_runtime::account::Accounts;
+use holdfast_runtime::account::{Accounts, OverShare};
 use holdfast_runtime::net::ConnectionInfo;
 use holdfast_wire::v1::kv_server::KvServer;
 use http::{Method, Request, Response, StatusCode, Version, header};
@@ -45,6 +46,9 @@ type Kv = Guard<KvServer<Service>>;
 
 /// The streaming methods of service `Kv`.
 const KV_STREAMS: [&str; 2] = ["Scan", "Watch"];
+
+/// Time after which a client may retry a request for whose stream there was no memory.
+const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// A service of another protocol that bypasses tonic's router.
 pub trait Direct: Send + Sync {
@@ -143,8 +147,26 @@ impl std::fmt::Debug for Port {
     }
 }
 
+/// Rejects a request because its stream does not fit into the memory of its keyspace.
+pub(super) fn refuse_stream<B>(request: &Request<B>, is_watch: bool, over: OverShare) -> Serving {
+    let remedy = if is_watch {
+        "close watches, put several on one stream, or raise admission.watch_bytes_max"
+    } else {
+        "send fewer requests at a time, or raise admission.node_bytes_max"
+    };
+    let what = format!("the open streams would need {over}; {remedy}");
+    let response = if is_grpc(request) {
+        ApiError::Overloaded { what, retry_after: RETRY_AFTER }.status().into_http()
+    } else {
+        let mut refused = Response::new(Body::new(format!("{what}\n")));
+        *refused.status_mut() = StatusCode::TOO_MANY_REQUESTS;
+        refused
+    };
+    Serving::begin(None, || Box::pin(ready(Ok(response))))
+}
+
 /// Whether a request is a gRPC call.
-fn is_grpc<B>(request: &Request<B>) -> bool {
+pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
     const KIND: &[u8] = b"application/grpc";
     let kind = request.headers().get(header::CONTENT_TYPE);
     let kind = kind.and_then(|kind| kind.as_bytes().get(..KIND.len()));
@@ -181,7 +203,7 @@ impl Router {
         let limit = port.gateway.limits().request_bytes_max;
         let service = Service { gateway: port.gateway.clone(), ends: Some(ends.clone()) };
         let kv = KvServer::new(service).max_decoding_message_size(limit);
-        let kv = Guard::new(kv, limit, &port.gateway.arrivals().of(Some(&ends)));
+        let kv = Guard::new(kv, limit, port.gateway.arrivals());
         let precedes_tenants =
             ends.is_encrypted && ends.proven.is_none() && port.gateway.roles().tenants().is_empty();
         Self { port, ends, kv, precedes_tenants, reconnect }

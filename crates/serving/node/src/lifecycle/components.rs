@@ -198,13 +198,6 @@ pub(super) async fn audit_writer(
     Ok(Some(AuditWriter { audit, identity, clock, pool, file: Some(file) }))
 }
 
-/// Returns the limit on arriving bytes: as many as may be proposed, and at least one request of the
-/// largest kind.
-fn arriving_bytes_max(config: &Config) -> usize {
-    let proposed = usize::try_from(config.admission.node_bytes_max).unwrap_or(usize::MAX);
-    proposed.max(config.limits.request_bytes_max)
-}
-
 /// Returns the configured names of this node. The map has its advertised ones only once it has
 /// joined a cluster.
 fn http_names(config: &Config) -> Vec<String> {
@@ -239,7 +232,6 @@ pub(super) fn gateway(
         limits: resources.config.limits.clone(),
         users: resources.platform.users,
         accounts: resources.accounts.clone(),
-        arriving_bytes_max: arriving_bytes_max(&resources.config),
         watch_budget: resources.watch_budget.clone(),
         backup_bytes_per_second: resources.config.backup.bytes_per_second,
         disk: resources.disk_reader.clone(),

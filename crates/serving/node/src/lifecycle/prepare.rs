@@ -16,7 +16,7 @@ use holdfast_model::{
     ClusterId, ClusterMap, KeyspaceDescriptor, NodeDescriptor, NodeId, RangeDescriptor, RangeEpoch,
     RangeId, RequestLimits, Revision, SYSTEM_KEYSPACE, Span,
 };
-use holdfast_runtime::account::Accounts;
+use holdfast_runtime::account::{Accounts, MemoryLimits};
 use holdfast_runtime::net::Listener;
 use holdfast_runtime::{Pool, Priority, Reactors};
 use holdfast_wire::v1;
@@ -107,8 +107,7 @@ pub(super) async fn prepare(
     });
     let (clients, peer) = bound.await.map_err(|e| StartError::System(e.to_string()))??;
     // On the pool, so that health checks and signals are still handled if the disk hangs.
-    let own = platform.clone();
-    let dir = data_dir.clone();
+    let (own, dir) = (platform.clone(), data_dir.clone());
     let opened = pool.run(move || open_directory(&own.environment, &dir, own.newest_version)).await;
     let (locked_dir, identity, map) = opened.map_err(|e| StartError::System(e.to_string()))??;
     if let (Some((found, _)), Some(expected)) = (identity.membership(), config.cluster.expected())
@@ -119,10 +118,11 @@ pub(super) async fn prepare(
     if single {
         check_single(&config, &map, identity.membership().is_some())?;
     }
+    let accounts = Accounts::new(memory_limits(&config));
     Ok(NodeResources {
         connections: ConnectionLimit::new(config.listen.connections_max),
-        accounts: Accounts::default(),
-        watch_budget: WatchBudget::new(config.admission.watch_bytes_max),
+        watch_budget: WatchBudget::new(accounts.clone()),
+        accounts,
         audit: Audit::new(config.audit.settings()),
         config,
         platform,
@@ -140,6 +140,20 @@ pub(super) async fn prepare(
         clients,
         peer,
     })
+}
+
+/// Returns the sizes of the pools of memory for clients.
+fn memory_limits(config: &Config) -> MemoryLimits {
+    let bytes = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
+    let responses_bytes = bytes(config.admission.node_bytes_max);
+    let watches_bytes = bytes(config.admission.watch_bytes_max);
+    MemoryLimits {
+        // The largest request must fit into the share of one connection.
+        requests_bytes: responses_bytes.max(2 * config.limits.request_bytes_max),
+        // Simulations sometimes use the small limit, so that they reach it.
+        watches_bytes: holdfast_env::squeezed!("watches", watches_bytes, 160 << 10),
+        responses_bytes,
+    }
 }
 
 /// Locks the data directory, and reads the node's identity and its copy of the cluster map.

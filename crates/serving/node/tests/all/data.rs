@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use holdfast_runtime::account::MemoryPool;
 use holdfast_wire::v1;
 
 use super::harness::{Running, get, level, put};
@@ -91,7 +92,8 @@ async fn a_long_value_is_returned_once_there_is_room_and_gives_it_back_when_it_w
     let running = Running::single().await;
     let (mut kv, gateway) = (running.kv().await, running.node.gateway());
     kv.put(put("long", vec![7; 2 << 20])).await.unwrap();
-    let others = gateway.try_reserve_read("", usize::MAX).unwrap();
+    let mut others = gateway.accounts().of("default").charge(MemoryPool::Responses);
+    others.resize(1 << 40);
     let mut late = tonic::Request::new(get("long"));
     late.set_timeout(Duration::from_millis(300));
     assert!(kv.get(late).await.is_err());
@@ -99,7 +101,7 @@ async fn a_long_value_is_returned_once_there_is_room_and_gives_it_back_when_it_w
     let found = kv.get(get("long")).await.unwrap().into_inner();
     assert_eq!(found.entry.unwrap().value.len(), 2 << 20);
     // The client has the answer a moment before the node forgets it.
-    while gateway.try_reserve_read("", usize::MAX).is_err() {
+    while gateway.accounts().memory_bytes(MemoryPool::Responses) > 0 {
         holdfast_runtime::sleep(Duration::from_millis(10)).await;
     }
     running.stop().await;

@@ -15,9 +15,10 @@ use std::time::Duration;
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt;
-use holdfast_gateway::api::{ApiError, Header, WatchItem};
+use holdfast_gateway::api::{ApiError, Header, WatchItem, try_hold_response};
 use holdfast_kv::RevisionEvents;
 use holdfast_runtime::Deadline;
+use holdfast_runtime::account::RequestMemory;
 use tokio::sync::watch;
 
 use super::cursor::Cursor;
@@ -112,6 +113,13 @@ async fn next_events(
         match item {
             None => break,
             Some(Ok(WatchItem::Events { header, revisions, resume_token })) => {
+                let bytes = revisions.iter().map(RevisionEvents::weight).sum::<usize>();
+                if !try_hold_response(events.text.len() + bytes) {
+                    // The cursor has not passed these events, so the next request gets them.
+                    if events.count > 0 || !wait_for_memory(bytes, catch_up).await {
+                        return Ok(Events { more: true, ..events });
+                    }
+                }
                 let next = Cursor::of(&resume_token)?;
                 let batch = (revisions, next, header.clock_ms, ahead_ms(&header));
                 events.add(query, &mut source.cursor, batch)?;
@@ -128,6 +136,12 @@ async fn next_events(
     }
     events.more = events.is_full() || reported.len() < behind(&source.cursor);
     Ok(events)
+}
+
+/// Waits to hold `bytes` for the response; returns false if `deadline` passes first.
+async fn wait_for_memory(bytes: usize, deadline: Deadline) -> bool {
+    let Some(memory) = RequestMemory::current() else { return true };
+    deadline.limit(memory.reserve(bytes)).await.is_ok()
 }
 
 /// Responds with the next changes, or with none after `wait`.

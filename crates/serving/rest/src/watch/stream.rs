@@ -18,7 +18,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use holdfast_gateway::api::{ApiError, Header, Observer, Operation, WatchItem};
 use holdfast_kv::RevisionEvents;
-use holdfast_runtime::account::checkpoint;
+use holdfast_runtime::account::{RequestMemory, ResponseFlow, StreamGate, checkpoint};
 use holdfast_runtime::request::{Panicked, contain};
 use holdfast_runtime::{interval, spawn};
 use serde::Serialize;
@@ -74,12 +74,28 @@ fn write(text: &mut Vec<u8>, name: &str, cursor: Option<&Cursor>, data: &impl Se
     }
 }
 
+/// The queue of the text that waits for the client, which is charged to the keyspace.
+struct Chunks {
+    sender: mpsc::Sender<Bytes>,
+    memory: Option<RequestMemory>,
+}
+
+impl Chunks {
+    async fn send(&self, text: Bytes) -> Result<(), Disconnected> {
+        let text = match &self.memory {
+            Some(memory) => memory.charge_frame(text),
+            None => text,
+        };
+        self.sender.send(text).await.map_err(|_| Disconnected)
+    }
+}
+
 /// A stream to one client.
 struct EventStream {
     request: ApiRequest,
     query: WatchQuery,
     source: Source,
-    chunks: mpsc::Sender<Bytes>,
+    chunks: Chunks,
     /// One of the node's limited permits for requests that wait.
     _permit: OwnedSemaphorePermit,
     _counted: Counted,
@@ -101,6 +117,7 @@ pub(super) async fn serve(request: ApiRequest, query: WatchQuery) -> Result<Resp
     let (chunks, receiver) = mpsc::channel(CHUNKS_WAITING_MAX);
     let _counted = Counted::new(request.gateway.observer());
     let on_panic = chunks.clone();
+    let chunks = Chunks { sender: chunks, memory: RequestMemory::current() };
     let stream = EventStream { request, query, source, chunks, _permit, _counted };
     let running = contain(Box::pin(stream.run(lost)));
     spawn(async move {
@@ -144,11 +161,13 @@ impl EventStream {
             return;
         }
         let mut heartbeat = interval(IDLE_MAX);
+        let memory = self.chunks.memory.as_ref();
+        let mut gate = memory.and_then(|memory| StreamGate::new(memory, ResponseFlow::Events));
         loop {
             checkpoint().await;
             let item = tokio::select! {
-                item = self.source.next() => item,
-                () = self.chunks.closed() => return,
+                item = StreamGate::pass(gate.as_mut(), self.source.next()) => item,
+                () = self.chunks.sender.closed() => return,
                 () = heartbeat.tick() => {
                     // A comment, which clients ignore.
                     if self.chunks.send(Bytes::from_static(b":\n\n")).await.is_err() {
@@ -226,7 +245,7 @@ impl EventStream {
             write(&mut text, name, Some(&*cursor), &query.shown(&step.event, ahead_ms));
             if text.len() >= CHUNK_BYTES {
                 let chunk = std::mem::take(&mut text).into();
-                self.chunks.send(chunk).await.map_err(|_| Disconnected)?;
+                self.chunks.send(chunk).await?;
             }
         }
         cursor.finish(at);
@@ -234,7 +253,7 @@ impl EventStream {
         if text.is_empty() {
             return Ok(());
         }
-        self.chunks.send(text.into()).await.map_err(|_| Disconnected)
+        self.chunks.send(text.into()).await
     }
 }
 

@@ -21,11 +21,11 @@ use tokio::sync::Semaphore;
 use crate::admission::Admission;
 use crate::auth::{Access, Keys, Verb};
 use crate::backup_messages::{self, PageQuery};
-use crate::memory::ResponseMemory;
+use crate::memory::ReadGate;
 use crate::permissions::Authorizer;
 use crate::router::Router;
 use crate::topology::{BACKUPS_VERSION, Topology, no_keyspace};
-use crate::types::{ApiError, BackupPage, CallContext, ClusterAdmin};
+use crate::types::{ApiError, CallContext, ClusterAdmin};
 
 /// Maximum number of pages that a node reads at a time. A page counts until memory is reserved for
 /// its response.
@@ -38,7 +38,6 @@ pub(crate) struct BackupService {
     pub router: Arc<Router>,
     pub topology: Arc<Topology>,
     pub authorizer: Arc<Authorizer>,
-    pub memory: Arc<ResponseMemory>,
     pub cluster: Arc<dyn ClusterAdmin>,
     pub clock: Arc<dyn Clock>,
     /// One permit for each of [`PAGES_MAX`].
@@ -53,7 +52,7 @@ impl BackupService {
         &self,
         call: &CallContext,
         request: v1::BackupReadRequest,
-    ) -> Result<BackupPage, ApiError> {
+    ) -> Result<v1::BackupReadResponse, ApiError> {
         self.topology.local.check_serving()?;
         let keyspace = self.keyspace(call, KeyspaceId(request.keyspace_id)).await?;
         if keyspace == SYSTEM_KEYSPACE {
@@ -67,14 +66,19 @@ impl BackupService {
             self.topology.require_backups("reading a backup")?;
         }
         let query = PageQuery::of(request)?;
-        let late = |_| ApiError::Deadline("other pages of backups are still being read".into());
-        let _permit = call.deadline.limit(self.pages.acquire()).await.map_err(late)?;
-        let page = self.router.read_page(call, &query).await?;
-        backup_messages::check_sendable(&page)?;
-        // Reserve memory until the response is sent. The empty keyspace name charges it to no
-        // keyspace's share of that memory.
-        let held = self.memory.reserve_response("", page.encoded_len(), call.deadline).await?;
-        Ok(BackupPage { page, held })
+        let mut gate = ReadGate::new(&call.identity, call.deadline);
+        loop {
+            let late = |_| ApiError::Deadline("other pages of backups are still being read".into());
+            let permit = call.deadline.limit(self.pages.acquire()).await.map_err(late)?;
+            let page = self.router.read_page(call, &query).await?;
+            backup_messages::check_sendable(&page)?;
+            let bytes = page.encoded_len();
+            if gate.admits(bytes) {
+                return Ok(page);
+            }
+            drop((page, permit));
+            gate.wait(bytes).await?;
+        }
     }
 
     /// Returns the name of a keyspace. Range 0 is consulted if this node's cached list of keyspaces

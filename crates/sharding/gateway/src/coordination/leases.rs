@@ -22,7 +22,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::CoordinationService;
 use crate::auth::{Keys, Verb};
 use crate::limits;
-use crate::memory::ResponseReservation;
+use crate::memory::ReadGate;
 use crate::query::{LeasesQuery, Query, QueryResult, ReadSpec, query_limit};
 use crate::topology::{Locator, keyspace_of};
 use crate::types::{
@@ -238,27 +238,19 @@ impl CoordinationService {
         let locator = Locator::Position { keyspace, position: id.position() };
         let query = Query::Lease { id, keys };
         let mut spec = ReadSpec::default();
-        let mut reservation = None::<ResponseReservation>;
-        // Reads at most twice: any number of keys fits into the memory reservation.
+        let mut gate = ReadGate::new(&call.identity, call.deadline);
         loop {
             let served = self.router.read(call, locator, &spec, &query).await?;
-            let mut value = match served.reply {
+            let value = match served.reply {
                 QueryResult::Lease(value) => value,
                 other => return Err(ApiError::unexpected("lease", &other)),
             };
             let bytes = value.iter().flat_map(|lease| &lease.keys).map(Bytes::len).sum();
-            let held = match reservation.take() {
-                Some(reservation) => Ok(Some(reservation.keep(bytes))),
-                None => self.memory.try_reserve_read(keyspace, bytes),
-            };
-            if let Ok(held) = held {
-                if let Some(lease) = &mut value {
-                    lease.held = held;
-                }
+            if gate.admits(bytes) {
                 return Ok(ApiResponse { header: served.header, value });
             }
             drop(value);
-            reservation = Some(Box::pin(self.memory.reserve_read(keyspace, call.deadline)).await?);
+            gate.wait(bytes).await?;
             spec.passed_rate_limit = true;
         }
     }
@@ -292,21 +284,21 @@ mod tests {
     use holdfast_runtime::timeout;
 
     use super::*;
-    use crate::memory::SMALL_BYTES_MAX;
-    use crate::testing::{Elsewhere, call, gateway_beside};
+    use crate::testing::{Elsewhere, call, gateway_beside, with_response};
 
     #[tokio::test(start_paused = true)]
     async fn many_keys_of_a_lease_wait_until_other_long_answers_were_sent() {
-        let lease_keys = vec![Bytes::from(vec![7; 2 * SMALL_BYTES_MAX])];
+        let lease_keys = vec![Bytes::from(vec![7; 2 << 20])];
         let elsewhere = Elsewhere { lease_keys, ..Elsewhere::default() };
         let gateway = gateway_beside(Arc::new(elsewhere), 1);
         let call = call();
-        let look = || gateway.services.coordination.lease_get(&call, "", LeaseId(1), true);
-        let first = look().await.unwrap();
+        let look =
+            || with_response(gateway.services.coordination.lease_get(&call, "", LeaseId(1), true));
+        let first = look().await;
         let mut second = pin!(look());
         assert!(timeout(Duration::from_millis(200), &mut second).await.is_err());
         drop(first);
-        let second = second.await.unwrap().value.unwrap();
+        let second = second.await.0.unwrap().value.unwrap();
         assert_eq!(second.keys.len(), 1);
     }
 }

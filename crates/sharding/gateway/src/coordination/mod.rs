@@ -10,7 +10,6 @@ use std::sync::Arc;
 use holdfast_env::Entropy;
 
 use crate::admission::Admission;
-use crate::memory::ResponseMemory;
 use crate::permissions::Authorizer;
 use crate::router::Router;
 use crate::topology::Topology;
@@ -28,7 +27,5 @@ pub(crate) struct CoordinationService {
     pub authorizer: Arc<Authorizer>,
     /// Checks requests against the size limits.
     pub validator: Arc<Validator>,
-    /// The memory budget that the node's large responses share.
-    pub memory: Arc<ResponseMemory>,
     pub entropy: Arc<dyn Entropy>,
 }

@@ -23,7 +23,7 @@ use holdfast_wire::v1;
 use super::Gateway;
 use crate::audit::{Class, RequestOutcome, Steps};
 use crate::auditing::{AuditContext, WithAudit};
-use crate::types::{ApiFuture, BackupPage, CallContext, Fill};
+use crate::types::{ApiFuture, CallContext, Fill};
 
 impl Gateway {
     /// Returns a page of the versions, leases or users in one span of the hash ring, as
@@ -32,7 +32,7 @@ impl Gateway {
         &'a self,
         call: &'a CallContext,
         request: v1::BackupReadRequest,
-    ) -> ApiFuture<'a, BackupPage> {
+    ) -> ApiFuture<'a, v1::BackupReadResponse> {
         let keyspace = self.shared.topology.keyspace_with_id(KeyspaceId(request.keyspace_id));
         let audit = self.prepare_backup_audit(call, keyspace, || steps_of_read(&request));
         self.services.backup.read(call, request).with_audit(audit, page_outcome)
@@ -107,8 +107,8 @@ fn steps_of_read(request: &v1::BackupReadRequest) -> Steps {
 
 /// Returns the audited outcome of a page. `upto` is the revision up to which it was read.
 /// `has_changed: true` logs the outcome as OK, also for a read.
-fn page_outcome(read: &BackupPage) -> RequestOutcome<'_> {
-    RequestOutcome::Done { revision: read.page.upto, has_changed: true }
+fn page_outcome(read: &v1::BackupReadResponse) -> RequestOutcome<'_> {
+    RequestOutcome::Done { revision: read.upto, has_changed: true }
 }
 
 fn export_outcome(_: &v1::EtcdAuth) -> RequestOutcome<'_> {

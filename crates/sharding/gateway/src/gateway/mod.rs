@@ -26,7 +26,7 @@ use holdfast_env::Entropy;
 use holdfast_model::{ClusterMap, KeyspaceKind, NodeDescriptor, NodeId, RangeId};
 use holdfast_replica::Replica;
 use holdfast_runtime::Deadline;
-use holdfast_runtime::account::{Accounts, SharedAccount, TaskClass};
+use holdfast_runtime::account::{Accounts, Charge, MemoryPool, SharedAccount, TaskClass};
 use holdfast_runtime::net::ConnectionInfo;
 use holdfast_runtime::request::{Panicked, contain};
 use holdfast_wire::peer::v1::forward_request::Work;
@@ -50,7 +50,7 @@ use crate::forward::ForwardHandler;
 use crate::keys::KvService;
 use crate::limits::Limits;
 use crate::local::{Executor, HotKeyCounter};
-use crate::memory::{HeldReservation, PoolExhausted, ResponseMemory, ResponseReservation};
+use crate::memory::{self, HeldReservation};
 use crate::meter::Meter;
 use crate::origin::name_of;
 use crate::parts::GatewayParts;
@@ -85,7 +85,6 @@ pub(crate) struct Shared {
     validator: Arc<Validator>,
     disk: Arc<DiskReader>,
     /// The memory budget for large responses.
-    memory: Arc<ResponseMemory>,
     timer: Arc<RequestTimer>,
     /// The request metrics of each keyspace.
     meter: Arc<Meter>,
@@ -317,62 +316,36 @@ impl Gateway {
             || self.shared.authorizer.has_user(&call.identity, keyspace)
     }
 
-    /// Waits to reserve memory for a response of up to
-    /// [`holdfast_model::limits::RESPONSE_MEMORY_BYTES_MAX`] bytes, or for as many as the node
-    /// allows.
+    /// Waits to reserve `bytes` for a response of the calling request that takes several reads, or
+    /// as many as the node allows. Keep the result until the response has been sent.
     ///
     /// # Errors
     /// [`ApiError::Deadline`] if other responses have not been sent by then.
-    pub fn reserve_max_response(
+    pub async fn reserve_response(
         &self,
-        keyspace: &str,
-        deadline: Deadline,
-    ) -> impl Future<Output = Result<ResponseReservation, ApiError>> {
-        self.shared.memory.reserve_max_response(keyspace, deadline)
-    }
-
-    /// Waits until a watch of `keyspace` may reserve memory for sending a bulk deletion. Few do so
-    /// at a time, which leaves memory for other keyspaces. Keep the result until it has been sent.
-    pub async fn bulk_watch_permit(&self, keyspace: &str) -> impl Send + use<> {
-        self.shared.parts.watch_budget.bulk_permit(keyspace).await
-    }
-
-    /// Waits to reserve `bytes` for a response. Keep the result until the response has been sent.
-    ///
-    /// # Errors
-    /// As [`Gateway::reserve_max_response`].
-    pub fn reserve_response(
-        &self,
-        keyspace: &str,
         bytes: usize,
         deadline: Deadline,
-    ) -> impl Future<Output = Result<HeldReservation, ApiError>> {
-        self.shared.memory.reserve_response(keyspace, bytes, deadline)
+    ) -> Result<Charge, ApiError> {
+        let (accounts, pool) = (self.accounts(), MemoryPool::Assembly);
+        let bytes = bytes.min(accounts.memory_bytes_max(pool));
+        memory::within(deadline, accounts.charge_of_request(pool).reserve(bytes)).await
     }
 
     /// As [`Gateway::reserve_response`], but without waiting, and only if half of the pool stays
     /// free.
-    pub fn try_reserve_spare(&self, keyspace: &str, bytes: usize) -> Option<HeldReservation> {
-        self.shared.memory.try_reserve_spare(keyspace, bytes)
+    pub fn try_reserve_spare(&self, bytes: usize) -> Option<HeldReservation> {
+        let (accounts, pool) = (self.accounts(), MemoryPool::Assembly);
+        let is_spare = accounts.memory_bytes(pool) + bytes <= accounts.memory_bytes_max(pool) / 2;
+        is_spare.then(|| self.charge_response(bytes))
     }
 
-    /// Reserves memory for a response of `bytes` that a single read has returned, unless it is
-    /// small.
-    ///
-    /// # Errors
-    /// [`PoolExhausted`]: drop the response, wait for a reservation, and read again.
-    pub fn try_reserve_read(
-        &self,
-        keyspace: &str,
-        bytes: usize,
-    ) -> Result<Option<HeldReservation>, PoolExhausted> {
-        self.shared.memory.try_reserve_read(keyspace, bytes)
-    }
-
-    /// Reserves `bytes` for the response to a write, or nothing if the pool is exhausted: the
-    /// outcome of a write must be returned. `None` if the response is small.
-    pub fn reserve_write_response(&self, keyspace: &str, bytes: usize) -> Option<HeldReservation> {
-        self.shared.memory.reserve_write_response(keyspace, bytes)
+    /// Charges `bytes` of such a response that are in memory already, even above the shares. Its
+    /// connection is not charged, or one long response would delay all others there.
+    pub fn charge_response(&self, bytes: usize) -> HeldReservation {
+        let pool = MemoryPool::Assembly;
+        let mut charge = self.accounts().charge_of_request(pool).account().clone().charge(pool);
+        charge.resize(bytes);
+        charge.into()
     }
 }
 
@@ -446,11 +419,10 @@ impl Shared {
         Self {
             auditor: Arc::new(Auditor::new(&parts, topology.clone(), authorizer.clone())),
             validator: Arc::new(Validator::new(parts.limits.clone())),
-            memory: Arc::new(ResponseMemory::new(parts.arriving_bytes_max, parts.roles.tenants())),
             timer: Arc::new(RequestTimer::new(&parts)),
             meter: Arc::new(Meter::new(&parts, authorizer.clone())),
             hot_keys: Arc::new(HotKeyCounter::new(parts.clock.clone())),
-            arrivals: ReceiveBudget::new(parts.arriving_bytes_max),
+            arrivals: ReceiveBudget::new(parts.accounts.clone()),
             attempts: Arc::default(),
             conflicts: Arc::default(),
             blocked: BlockedTransactions::default(),
@@ -470,7 +442,6 @@ impl Shared {
             router: router.clone(),
             topology: self.topology.clone(),
             authorizer: self.authorizer.clone(),
-            memory: self.memory.clone(),
             cluster: self.parts.admin.clone(),
             clock: self.parts.clock.clone(),
             pages: self.pages.clone(),
@@ -531,7 +502,6 @@ impl Services {
             topology: shared.topology.clone(),
             authorizer: shared.authorizer.clone(),
             validator: shared.validator.clone(),
-            memory: shared.memory.clone(),
             timer: shared.timer.clone(),
             meter: shared.meter.clone(),
             transactions: Arc::new(shared.txn_service(&router)),
@@ -554,7 +524,6 @@ impl Services {
             topology: shared.topology.clone(),
             authorizer: shared.authorizer.clone(),
             validator: shared.validator.clone(),
-            memory: shared.memory.clone(),
             entropy: parts.entropy.clone(),
         };
         let etcd = EtcdService {

@@ -22,7 +22,6 @@ mod write;
 use std::sync::Arc;
 
 use crate::admission::Admission;
-use crate::memory::ResponseMemory;
 use crate::meter::Meter;
 use crate::permissions::Authorizer;
 use crate::router::Router;
@@ -48,8 +47,6 @@ pub(crate) struct KvService {
     pub authorizer: Arc<Authorizer>,
     /// Checks the size limits of requests.
     pub validator: Arc<Validator>,
-    /// The memory budget that large responses share.
-    pub memory: Arc<ResponseMemory>,
     /// Records latencies, and logs slow requests.
     pub timer: Arc<RequestTimer>,
     /// The cluster's control plane.

@@ -1,11 +1,10 @@
 //! Serves `get`, `batch_get` and the history of a key.
 //!
-//! A large response must reserve memory from the node's budget. If none is free, the result is
-//! dropped, and the request waits for a reservation and reads again.
+//! A result that does not fit into its keyspace's share of the memory is dropped, and the request
+//! waits and reads again ([`ReadGate`]).
 //!
 //! A key hashes to a *position*, which determines its range (shard). A `Locator` states which
 //! positions a read addresses, a `ReadSpec` has its options, and the router takes it to a replica.
-//! `held` is the reservation, which travels with the response.
 //!
 //! `is_system` marks the cluster's own requests. `check_access` checks that the keyspace exists and
 //! that the caller may use it. A read with `passed_rate_limit` has already passed the keyspace's
@@ -13,13 +12,13 @@
 
 use futures_util::future::join_all;
 use holdfast_kv as kv;
-use holdfast_model::limits::VERSIONS_LISTED_MAX;
+use holdfast_model::limits::{REQUEST_BYTES_MAX, VERSIONS_LISTED_MAX};
 use holdfast_model::{Revision, position};
 
 use super::KvService;
 use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
-use crate::memory::{ResponseBudget, ResponseReservation};
+use crate::memory::{ReadGate, ResponseBudget};
 use crate::query::{
     Query, QueryResult, ReadResponse, ReadSpec, VersionsQuery, explain_unsupported_query,
     query_limit,
@@ -51,8 +50,7 @@ impl KvService {
         // return nothing older than this node has returned before.
         let is_monotonic =
             spec.level == ReadLevel::Follower && self.topology.is_etcd(&request.keyspace);
-        let mut reservation = None::<ResponseReservation>;
-        // Reads at most twice: any value fits into the reservation.
+        let mut gate = ReadGate::new(&call.identity, call.deadline);
         loop {
             let served = if is_monotonic {
                 self.router.read_monotonic(call, locator, &spec, &query).await?
@@ -67,22 +65,11 @@ impl KvService {
                 other => return Err(ApiError::unexpected("get", &other)),
             };
             let bytes = entry.as_ref().map_or(0, kv::Entry::weight);
-            let held = match reservation.take() {
-                Some(reservation) => Ok(Some(reservation.keep(bytes))),
-                // The cluster's own work does not wait for clients.
-                None if call.identity.is_system() => Ok(None),
-                None => self.memory.try_reserve_read(&request.keyspace, bytes),
-            };
-            if let Ok(held) = held {
-                return Ok(ApiResponse {
-                    header,
-                    value: GetResult { entry, now_ms, staleness, held },
-                });
+            if gate.admits(bytes) {
+                return Ok(ApiResponse { header, value: GetResult { entry, now_ms, staleness } });
             }
             drop(entry);
-            // The future is boxed to keep this one small, because this case is rare.
-            reservation =
-                Some(Box::pin(self.memory.reserve_read(&request.keyspace, call.deadline)).await?);
+            gate.wait(bytes).await?;
             // The second read must not be rejected by the keyspace's rate limit.
             spec.passed_rate_limit = true;
         }
@@ -113,29 +100,16 @@ impl KvService {
             positions.push(position(key));
         }
         self.topology.require_keyspace(keyspace)?;
-        let mut reserved = None::<ResponseReservation>;
-        // Reads at most twice: the reservation is large enough for any response.
+        let mut gate = ReadGate::new(&call.identity, call.deadline);
         loop {
-            let size_budget = if reserved.is_some() || call.identity.is_system() {
-                ResponseBudget::default()
-            } else {
-                self.memory.batch_budget(&request.keyspace)
-            };
-            let mut value = self.read_ranges(call, &request, &positions, &size_budget).await;
-            if !size_budget.is_refused() {
-                let held = match reserved {
-                    Some(reserved) => Some(reserved.keep(size_budget.used())),
-                    None => size_budget.held(),
-                };
-                // The first result carries the reservation of the whole batch.
-                if let Some(first) = value.iter_mut().flatten().next() {
-                    first.held = held;
-                }
+            let size_budget = gate.batch_budget();
+            let value = self.read_ranges(call, &request, &positions, &size_budget).await;
+            if !size_budget.is_refused() && gate.admits(size_budget.used()) {
                 return Ok(ApiResponse { header: self.topology.plain_header(), value });
             }
-            // It holds nothing while it waits, or two batches could wait for each other.
+            // The read has stopped early, so the size of its result is not known.
             drop(value);
-            reserved = Some(self.memory.reserve_read(&request.keyspace, call.deadline).await?);
+            gate.wait(REQUEST_BYTES_MAX).await?;
             request.read.passed_rate_limit = true;
         }
     }
@@ -201,18 +175,27 @@ impl KvService {
         check_options(&read)?;
         self.authorizer.allow(call, Verb::Read, &keyspace, Keys::One(&key))?;
         let locator = Locator::Position { keyspace: &keyspace, position: position(&key) };
-        let spec = self.topology.read_spec(locator, &read, None);
+        let mut spec = self.topology.read_spec(locator, &read, None);
         let query = Query::Versions(VersionsQuery { key, limit: query_limit(limit) });
-        let served = self.router.read(call, locator, &spec, &query).await;
-        let served = served
-            .map_err(|error| explain_unsupported_query("reading the history of a key", error))?;
-        match served.reply {
-            QueryResult::Versions(value) => {
+        let mut gate = ReadGate::new(&call.identity, call.deadline);
+        loop {
+            let served = self.router.read(call, locator, &spec, &query).await;
+            let served = served.map_err(|error| {
+                explain_unsupported_query("reading the history of a key", error)
+            })?;
+            let value = match served.reply {
+                QueryResult::Versions(value) => value,
+                other => return Err(ApiError::unexpected("history", &other)),
+            };
+            let bytes = kv::Event::weight_of(&value.events);
+            if gate.admits(bytes) {
                 // The clock of a read point stands still while nothing is written.
                 let clock_ms = served.now_ms.max(served.header.clock_ms);
-                Ok(ApiResponse { header: Header { clock_ms, ..served.header }, value })
+                return Ok(ApiResponse { header: Header { clock_ms, ..served.header }, value });
             }
-            other => Err(ApiError::unexpected("history", &other)),
+            drop(value);
+            gate.wait(bytes).await?;
+            spec.passed_rate_limit = true;
         }
     }
 }
@@ -231,7 +214,7 @@ fn results_by_key(result: Result<ReadResponse, ApiError>, count: usize) -> Vec<I
     let (now_ms, staleness) = (served.now_ms, served.staleness);
     match served.reply {
         QueryResult::GetMany(entries) if entries.len() == count => {
-            let found = |entry| Ok(GetResult { entry, now_ms, staleness, held: None });
+            let found = |entry| Ok(GetResult { entry, now_ms, staleness });
             entries.into_iter().map(found).collect()
         }
         other => vec![Err(ApiError::unexpected("batch", &other)); count],
@@ -249,8 +232,7 @@ mod tests {
 
     use super::*;
     use crate::gateway::Gateway;
-    use crate::memory::SMALL_BYTES_MAX;
-    use crate::testing::{Elsewhere, call, gateway_beside};
+    use crate::testing::{Elsewhere, call, gateway_beside, with_response};
 
     /// A time that is short for a call.
     const SOON: Duration = Duration::from_millis(200);
@@ -267,14 +249,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_long_value_waits_until_another_one_was_sent_and_a_short_one_does_not() {
-        let gateway = gateway(&[("long", 2 * SMALL_BYTES_MAX), ("short", SMALL_BYTES_MAX / 2)]);
+        let gateway = gateway(&[("long", 2 << 20), ("short", 1_000)]);
         let (call, of) = (call(), |key: &'static str| Get { key: key.into(), ..Get::default() });
-        let first = gateway.get(&call, of("long")).await.unwrap();
-        let mut second = gateway.get(&call, of("long"));
+        let first = with_response(gateway.get(&call, of("long"))).await;
+        let mut second = with_response(gateway.get(&call, of("long")));
         assert!(timeout(SOON, &mut second).await.is_err());
-        assert!(gateway.get(&call, of("short")).await.is_ok());
+        assert!(with_response(gateway.get(&call, of("short"))).await.0.is_ok());
         drop(first);
-        assert!(second.await.unwrap().value.entry.is_some());
+        assert!(second.await.0.unwrap().value.entry.is_some());
     }
 
     #[tokio::test(start_paused = true)]
@@ -290,19 +272,20 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_large_batch_waits_for_others_and_holds_nothing_meanwhile() {
         let names = ["a", "b", "c", "d", "e", "f", "g", "h"];
-        let gateway = gateway(&names.map(|name| (name, SMALL_BYTES_MAX / 2)));
+        let gateway = gateway(&names.map(|name| (name, 1 << 19)));
         let keys: Vec<Bytes> = names.map(Bytes::from).into();
         let call = call();
-        let read = || gateway.batch_get(&call, BatchGet { keys: keys.clone(), ..<_>::default() });
-        let first = read().await.unwrap();
+        let batch = || BatchGet { keys: keys.clone(), ..<_>::default() };
+        let read = || with_response(gateway.batch_get(&call, batch()));
+        let first = read().await;
         let mut second = read();
         assert!(timeout(SOON, &mut second).await.is_err());
         drop(first);
-        let second = second.await.unwrap().value;
+        let second = second.await.0.unwrap().value;
         assert!(second.iter().all(|item| item.as_ref().is_ok_and(|found| found.entry.is_some())));
         drop(second);
         let whole =
-            async || read().await.is_ok_and(|answer| answer.value.iter().all(Result::is_ok));
+            async || read().await.0.is_ok_and(|answer| answer.value.iter().all(Result::is_ok));
         assert_eq!(join(whole(), whole()).await, (true, true));
     }
 }

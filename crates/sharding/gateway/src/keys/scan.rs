@@ -27,8 +27,8 @@ use super::KvService;
 use super::snapshot::check_level;
 use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
+use crate::memory::ReadGate;
 use crate::merge::{Cursor, Folding, MergingScan, PageBuilder, ScanContext, skip_past_prefix};
-use crate::meter::WithMetrics;
 use crate::timing::Outcome;
 use crate::token::{Kind, SpanPosition, Token, WatchPosition, fingerprint};
 use crate::topology::position_of_prefix;
@@ -71,9 +71,9 @@ impl KvService {
     ) -> Option<(Result<ScanPage, ApiError>, ScanState)> {
         let started = self.timer.now();
         let measurement = self.meter.read(call, state.keyspace()?);
-        let mut scan = match state {
-            ScanState::Begin(request) => match RunningScan::begin(self, call, *request).await {
-                Ok(scan) => scan,
+        let (scan, page) = match state {
+            ScanState::Begin(request) => match self.first_page(call, *request).await {
+                Ok(begun) => begun,
                 Err(error) => {
                     self.timer.finished(Operation::Scan, None, Some(&error), started);
                     if let Some(measurement) = measurement {
@@ -82,16 +82,43 @@ impl KvService {
                     return Some((Err(error), ScanState::End));
                 }
             },
-            ScanState::Running(scan) => *scan,
+            ScanState::Running(mut scan) => {
+                let page = scan.page(self, call).await;
+                (*scan, page)
+            }
             ScanState::End => return None,
         };
         let level = Some(scan.request.read.level);
-        let page = scan.page(self, call).with_metrics(measurement).await;
+        if let Some(measurement) = measurement {
+            measurement.finish(page.as_ref().err());
+        }
         self.timer.finished(Operation::Scan, level, page.as_ref().err(), started);
         match page {
             Ok(page) if scan.merge.is_finished() => Some((Ok(page), ScanState::End)),
             Ok(page) => Some((Ok(page), ScanState::Running(Box::new(scan)))),
             Err(error) => Some((Err(error), ScanState::End)),
+        }
+    }
+
+    /// Begins a scan, and reads its first page once there is memory for it. The scan keeps that
+    /// memory for its later pages.
+    async fn first_page(
+        self: &Arc<Self>,
+        call: &CallContext,
+        mut request: Scan,
+    ) -> Result<(RunningScan, Result<ScanPage, ApiError>), ApiError> {
+        let mut gate = ReadGate::new(&call.identity, call.deadline);
+        loop {
+            let mut scan = RunningScan::begin(self, call, request.clone()).await?;
+            let page = scan.page(self, call).await;
+            let entries = page.iter().flat_map(|page| &page.entries);
+            let bytes = entries.map(holdfast_kv::Entry::weight).sum();
+            if gate.admits(bytes) {
+                return Ok((scan, page));
+            }
+            drop((scan, page));
+            gate.wait(bytes).await?;
+            request.read.passed_rate_limit = true;
         }
     }
 

@@ -30,7 +30,7 @@ use holdfast_runtime::{Deadline, join_limited};
 use super::KvService;
 use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
-use crate::memory::{ResponseBudget, too_large};
+use crate::memory::{ResponseBudget, reserve_write_response, too_large};
 use crate::permissions::key_of;
 use crate::query::{
     ItemResult, Query, QueryResult, ReadResponse, ReadSpec, ScanQuery, query_limit, with_revision,
@@ -69,6 +69,9 @@ impl KvService {
         // Rejects features that the cluster is too old for, and per-key TTLs in a keyspace of the
         // etcd API, where they would leave gaps in the revisions.
         self.topology.check_operation_supported(&keyspace, &operation)?;
+        if may_return_entry(&operation) {
+            reserve_write_response(&call.identity, call.deadline).await?;
+        }
         let locator = match &operation {
             // In a box, so that the state of a put stays small.
             kv::Operation::Txn(txn) => {
@@ -245,6 +248,9 @@ impl KvService {
             self.topology.check_operation_supported(&keyspace, &item.operation)?;
             positions.push(position(key_of(&item.operation)?));
         }
+        if items.iter().any(|item| may_return_entry(&item.operation)) {
+            reserve_write_response(&call.identity, call.deadline).await?;
+        }
         let items: Vec<kv::Item> = items
             .into_iter()
             .map(|item| kv::Item { seq: item.seq, operation: Some(item.operation) })
@@ -271,7 +277,7 @@ impl KvService {
         let lost = || Err(ApiError::Internal("an item in the batch has no result".into()));
         let mut results: Vec<_> = positions.iter().map(|_| lost()).collect();
         let size_budget = ResponseBudget::default();
-        let may_return = whole.items.iter().any(may_return_entry);
+        let may_return = whole.items.iter().flat_map(|item| &item.operation).any(may_return_entry);
         let mut open: Vec<usize> = (0..positions.len()).collect();
         let mut rounds = 0;
         while rounds < BATCH_ROUNDS_MAX {
@@ -343,12 +349,13 @@ impl KvService {
     }
 }
 
-/// Whether the outcome of an item may contain an entry: the previous one, or the current one if a
-/// condition fails.
-fn may_return_entry(item: &kv::Item) -> bool {
-    match &item.operation {
-        Some(kv::Operation::Put(put)) => put.return_previous || put.condition.is_some(),
-        Some(kv::Operation::Delete(delete)) => delete.return_previous || delete.condition.is_some(),
+/// Whether the outcome of an operation may contain an entry: the previous one, the current one if a
+/// condition fails, or one that a transaction reads.
+fn may_return_entry(operation: &kv::Operation) -> bool {
+    match operation {
+        kv::Operation::Put(put) => put.return_previous || put.condition.is_some(),
+        kv::Operation::Delete(delete) => delete.return_previous || delete.condition.is_some(),
+        kv::Operation::Txn(_) | kv::Operation::Etcd(_) => true,
         _ => false,
     }
 }

@@ -442,7 +442,7 @@ fn lease(reader: &kv::Reader, id: LeaseId, keys: bool) -> kv::Result<QueryResult
     }
     let ttl_ms = info.ttl_ms;
     let expires_at_ms = info.expires_at_ms;
-    Ok(QueryResult::Lease(Some(LeaseState { ttl_ms, expires_at_ms, keys: found, held: None })))
+    Ok(QueryResult::Lease(Some(LeaseState { ttl_ms, expires_at_ms, keys: found })))
 }
 
 #[cfg(test)]

@@ -2,8 +2,7 @@
 //!
 //! A batch read covers several ranges (shards), and each range reads on several threads. All of
 //! them charge one [`ResponseBudget`], so the memory of the request is bounded however its keys are
-//! spread. A response that exceeds 1 MiB is no longer *small*, and also reserves memory from the
-//! pool that all responses of the node share.
+//! spread. The response also holds memory in the share of its keyspace as it grows.
 //!
 //! An *attempt* is one read for a part of the response. If it fails, its bytes are refunded, so
 //! that a retry can use them.
@@ -11,11 +10,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use holdfast_env::lock::Mutex;
 use holdfast_model::limits::REQUEST_BYTES_MAX;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use holdfast_runtime::account::{RequestMemory, SMALL_RESPONSE_BYTES_MAX};
 
-use super::{HeldReservation, ResponseReservation, SMALL_BYTES_MAX};
 use crate::errors::ApiError;
 
 /// The bytes that one response may still grow by. Clones share them.
@@ -26,13 +23,10 @@ pub(crate) struct ResponseBudget {
     share: Option<Arc<NodeShare>>,
 }
 
-/// The memory that one response has reserved from the node's pool.
+/// The request that holds the memory of the response.
 #[derive(Debug)]
 struct NodeShare {
-    /// The pool, with one permit for each byte.
-    all: Arc<Semaphore>,
-    /// Locked because several threads read for one response.
-    taken: Mutex<Option<OwnedSemaphorePermit>>,
+    request: RequestMemory,
     is_refused: AtomicBool,
 }
 
@@ -43,11 +37,10 @@ impl Default for ResponseBudget {
 }
 
 impl ResponseBudget {
-    /// Returns the budget of a response that reserves memory from `all` as it grows.
-    pub fn within(all: Arc<Semaphore>) -> Self {
-        let taken = Mutex::default();
-        let is_refused = AtomicBool::new(false);
-        let share = Some(Arc::new(NodeShare { all, taken, is_refused }));
+    /// Returns the budget of a response for which `request` holds memory as it grows.
+    pub fn within(request: Option<RequestMemory>) -> Self {
+        let share =
+            request.map(|request| Arc::new(NodeShare { request, is_refused: false.into() }));
         Self { share, ..Self::default() }
     }
 
@@ -63,37 +56,20 @@ impl ResponseBudget {
         REQUEST_BYTES_MAX.saturating_sub(self.left.load(Ordering::Relaxed))
     }
 
-    /// Whether a reservation has failed because other responses use the node's pool.
+    /// Whether a reservation has failed because the request is over its share.
     pub fn is_refused(&self) -> bool {
         self.share.as_ref().is_some_and(|share| share.is_refused.load(Ordering::Relaxed))
-    }
-
-    /// Returns the reservation of the whole response, to be held until that has been sent. A small
-    /// response has none.
-    pub fn held(&self) -> Option<HeldReservation> {
-        let taken = self.share.as_ref()?.taken.lock().take()?;
-        Some(ResponseReservation::of(taken).keep(self.used()))
     }
 }
 
 impl NodeShare {
-    /// Grows the reservation to `bytes`. Returns false if the pool lacks the memory now.
+    /// Grows the reservation to `bytes`. Returns false if the request is over its share.
     fn grow(&self, bytes: usize) -> bool {
-        if bytes <= SMALL_BYTES_MAX {
-            return true;
-        }
-        let mut taken = self.taken.lock();
-        let has = taken.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
-        let lacks = u32::try_from(bytes.saturating_sub(has)).unwrap_or(u32::MAX);
-        let Ok(more) = self.all.clone().try_acquire_many_owned(lacks) else {
+        let is_held = bytes <= SMALL_RESPONSE_BYTES_MAX || self.request.try_hold(bytes);
+        if !is_held {
             self.is_refused.store(true, Ordering::Relaxed);
-            return false;
-        };
-        match taken.as_mut() {
-            Some(taken) => taken.merge(more),
-            None => *taken = Some(more),
         }
-        true
+        is_held
     }
 }
 
@@ -110,7 +86,7 @@ struct Attempt {
 }
 
 impl BudgetCharge {
-    /// Charges `bytes`. Returns false if fewer are left, or if the node's pool is exhausted.
+    /// Charges `bytes`. Returns false if fewer are left, or if the request is over its share.
     pub fn add(&self, bytes: usize) -> bool {
         let Attempt { size_budget, bytes: taken, .. } = &*self.0;
         let take = |left: usize| left.checked_sub(bytes);
@@ -157,26 +133,5 @@ mod tests {
         drop(answered);
         let other = size_budget.clone().begin();
         assert!(!other.add(6) && other.add(5));
-    }
-
-    #[test]
-    fn an_answer_takes_a_part_of_the_room_of_all_once_it_is_no_longer_small() {
-        let all = Arc::new(Semaphore::new(4 * SMALL_BYTES_MAX));
-        let [first, second, small] = [(); 3].map(|()| ResponseBudget::within(all.clone()));
-        let answer = first.begin();
-        assert!(answer.add(SMALL_BYTES_MAX));
-        assert_eq!(all.available_permits(), 4 * SMALL_BYTES_MAX);
-        assert!(answer.add(SMALL_BYTES_MAX) && answer.add(SMALL_BYTES_MAX));
-        assert_eq!(all.available_permits(), SMALL_BYTES_MAX);
-        assert!(!second.begin().add(2 * SMALL_BYTES_MAX) && second.is_refused());
-        assert!(small.begin().add(SMALL_BYTES_MAX) && !small.is_refused());
-        answer.keep();
-        drop(answer);
-        let held = first.held();
-        assert!(!first.is_refused() && second.held().is_none());
-        drop((first, second));
-        assert_eq!(all.available_permits(), SMALL_BYTES_MAX, "until it has been sent");
-        drop(held);
-        assert_eq!(all.available_permits(), 4 * SMALL_BYTES_MAX);
     }
 }

@@ -204,7 +204,7 @@ pub(super) fn served(
         Query::Lease { .. } => {
             let lease = response.lease.ok_or_else(|| missing_field_error("the lease"))?;
             let peer::ForwardLeaseState { found, ttl_ms, expires_at_ms, keys } = lease;
-            let state = LeaseState { ttl_ms, expires_at_ms, keys, held: None };
+            let state = LeaseState { ttl_ms, expires_at_ms, keys };
             QueryResult::Lease(found.then_some(state))
         }
         Query::Leases(_) => QueryResult::Leases(WireForm::from_wire(response.leases)?),

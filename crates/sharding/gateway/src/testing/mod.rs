@@ -15,6 +15,7 @@ use holdfast_model::{
     RangeEpoch, RangeId, ReplicaDescriptor, ReplicaId, ReplicaRole, Revision, Span,
 };
 use holdfast_replica::Replica;
+use holdfast_runtime::account::{Accounts, ConnectionMemory, MemoryLimits, RequestMemory};
 use holdfast_runtime::{Deadline, Pool};
 use holdfast_wire::peer::v1 as peer;
 use holdfast_wire::system::v1::{AuthRecord, AuthUser};
@@ -217,6 +218,14 @@ pub(crate) fn users() -> AuthRecord {
     }
 }
 
+/// Runs `serve` as the request of a client. Its memory is held until the result is dropped.
+pub(crate) fn with_response<F: Future>(
+    serve: F,
+) -> impl Future<Output = (F::Output, RequestMemory)> + Unpin {
+    let request = ConnectionMemory::default().begin_request(false).unwrap();
+    RequestMemory::scope(Some(request.clone()), Box::pin(async move { (serve.await, request) }))
+}
+
 pub(crate) fn gateway() -> Gateway {
     gateway_with(Arc::new(Alone))
 }
@@ -238,9 +247,8 @@ pub(crate) fn gateway_of(forward: Arc<dyn ForwardSender>, roles: Arc<Roles>) -> 
         audit: None,
         limits: Limits::default(),
         users: Settings::default(),
-        arriving_bytes_max: 1 << 20,
-        accounts: holdfast_runtime::account::Accounts::default(),
-        watch_budget: crate::WatchBudget::new(1 << 30),
+        accounts: Accounts::new(MemoryLimits::uniform(1 << 20)),
+        watch_budget: crate::WatchBudget::new(Accounts::default()),
         backup_bytes_per_second: 64 << 20,
         disk: Arc::new(crate::DiskReader::sharing(Pool::inline())),
         password_pool: Pool::inline(),

@@ -9,17 +9,6 @@ use holdfast_kv as kv;
 use holdfast_model::RangeId;
 use holdfast_wire::v1;
 
-use super::HeldReservation;
-
-/// A page of a backup.
-#[derive(Clone, Debug)]
-pub struct BackupPage {
-    /// The response.
-    pub page: v1::BackupReadResponse,
-    /// Its share of the node's memory, to be kept until it has been sent.
-    pub held: HeldReservation,
-}
-
 /// A step in filling a range; see the service `Backup`.
 #[derive(Clone, Debug)]
 #[expect(clippy::large_enum_variant, reason = "there is one for each request")]

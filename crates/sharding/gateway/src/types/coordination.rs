@@ -10,7 +10,7 @@ use bytes::Bytes;
 use holdfast_kv as kv;
 use holdfast_model::{ClientId, LeaseId, RangeId, position};
 
-use super::{ApiFuture, ApiResponse, CallContext, HeldReservation, ReadOptions, SessionTag};
+use super::{ApiFuture, ApiResponse, CallContext, ReadOptions, SessionTag};
 
 /// A session of one range.
 #[derive(Clone, Debug)]
@@ -130,8 +130,6 @@ pub struct LeaseState {
     pub expires_at_ms: u64,
     /// Its keys, if they were requested.
     pub keys: Vec<Bytes>,
-    /// The memory reservation for many keys, held until they have been sent.
-    pub held: Option<HeldReservation>,
 }
 
 /// Leases, which keep keys alive as long as clients renew them.

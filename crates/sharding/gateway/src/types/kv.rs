@@ -11,8 +11,8 @@ use holdfast_kv as kv;
 use holdfast_model::{ClientId, KeyspaceKind, RangeId, Revision};
 
 use super::{
-    ApiError, ApiFuture, ApiResponse, ApiStream, CallContext, Header, HeldReservation,
-    HistoryPoint, RangeRequest, ReadOptions, Staleness,
+    ApiError, ApiFuture, ApiResponse, ApiStream, CallContext, Header, HistoryPoint, RangeRequest,
+    ReadOptions, Staleness,
 };
 
 /// The operation number and session of a mutation that happens exactly once.
@@ -48,9 +48,6 @@ pub struct GetResult {
     pub now_ms: u64,
     /// The bound on the age of the result; set only for follower reads.
     pub staleness: Option<Staleness>,
-    /// The memory reservation for a long value, held until it has been sent. Among the results of a
-    /// batch, the first entry has the reservation for all.
-    pub held: Option<HeldReservation>,
 }
 
 /// The result for one key of a batch of reads.

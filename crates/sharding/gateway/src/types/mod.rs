@@ -14,8 +14,7 @@
 //!   on a range that the control plane requests, not a client.
 //! * A `Session` lets a range recognize a retried write by its `SessionTag`.
 //! * An `Observer` receives metrics.
-//! * `ResponseReservation` is memory reserved for a response that is being read. As a
-//!   `HeldReservation`, it lasts until the response has been sent.
+//! * A `HeldReservation` is the memory of a response that is sent in parts.
 
 mod backup;
 mod call;
@@ -24,7 +23,7 @@ mod coordination;
 mod kv;
 mod observe;
 
-pub use backup::{BackupPage, Fill, RangeRequest};
+pub use backup::{Fill, RangeRequest};
 pub use call::{
     ApiResponse, CallContext, Header, HistoryPoint, KeyspaceStatus, ReadOptions, RequiredRole,
     Staleness, Usage, UsedUp,
@@ -43,7 +42,7 @@ pub use kv::{
 pub use observe::{NoopObserver, Observer, Operation, TxnEvent, level_name};
 
 pub use crate::errors::{ApiError, LeaderHint};
-pub use crate::memory::{HeldReservation, PoolExhausted, ResponseReservation};
+pub use crate::memory::{HeldReservation, try_hold_response};
 pub use crate::users::{Password, warn_of_plaintext_password};
 
 /// The boxed future of a request.

@@ -103,7 +103,7 @@ pub(super) async fn open(
     let opened = call.deadline.limit(opening).await;
     let late = |_| ApiError::NotHere(format!("node {} did not open the watch in time", node.0));
     let (responses, header) = opened.map_err(late)??;
-    let _charge = service.budget.charge_anyway(STREAM_BYTES);
+    let _charge = WatchCharge::forced(service.account_of_range(range), STREAM_BYTES);
     let backlog = if from.is_some() { Backlog::Resumed } else { Backlog::None };
     Ok((
         RemoteSource {
@@ -169,7 +169,10 @@ pub(crate) fn serve_forwarded(
     let roles = service.authorizer.roles.clone();
     let opened = service.topology.local.check_serving().and_then(|()| {
         let key_bytes = request.start.len() + request.end.len();
-        let charge = service.budget.charge(WATCHER_BYTES + STREAM_BYTES + key_bytes)?;
+        let charge = WatchCharge::new(
+            service.account_of_range(range),
+            WATCHER_BYTES + STREAM_BYTES + key_bytes,
+        )?;
         let replica = service.topology.local_voter(range).ok_or_else(|| not_hosted(range))?;
         let from = (request.from_revision != 0).then_some(Revision(request.from_revision));
         let who = Identity::of_peer(&request.user, request.token.as_deref());
@@ -285,7 +288,7 @@ mod tests {
 
     async fn received(responses: Vec<ForwardWatchResponse>) -> Vec<kv::RevisionEvents> {
         let responses = stream::iter(responses).boxed();
-        let _charge = crate::testing::gateway().shared.parts.watch_budget.charge_anyway(0);
+        let _charge = WatchCharge::forced(crate::testing::gateway().accounts().of("default"), 0);
         let (range, backlog) = (RangeId(1), Backlog::None);
         let mut remote = RemoteSource {
             range,

@@ -57,8 +57,9 @@ use crate::token::{Kind, Token, fingerprint};
 use crate::topology::{RangeSpan, Topology, position_of_prefix};
 use crate::types::{ApiError, ApiStream, CallContext, Header, Watch, WatchItem};
 use crate::validation::Validator;
-use crate::watch_budget::WatchBudget;
+use crate::watch_budget::{WatchBudget, WatchCharge};
 use delivered::DeliveredRevisions;
+use holdfast_runtime::account::Account;
 use range_watcher::{Filter, LEADERLESS_REPEAT_MAX, RangeItem, RangeWatcher, WATCHER_BYTES};
 
 pub(crate) use forwarded::serve_forwarded;
@@ -99,6 +100,16 @@ impl WatchService {
         let items =
             opening.map(|opened| opened.unwrap_or_else(|error| stream::iter([Err(error)]).boxed()));
         items.flatten_stream().boxed()
+    }
+
+    /// Returns the account to which the watches of `keyspace` are charged.
+    fn account(&self, keyspace: &str) -> Account {
+        self.budget.account(self.topology.map.peek().keyspace(keyspace).ok())
+    }
+
+    /// Returns the account to which the watches of `range` are charged.
+    fn account_of_range(&self, range: RangeId) -> Account {
+        self.budget.account(self.topology.map.peek().keyspace_of_range(range))
     }
 }
 
@@ -141,7 +152,10 @@ async fn open(
     let check_serving =
         || service.budget.acquire_slot(&service.topology.map.peek(), &request.keyspace);
     let slot = (!call.identity.is_system()).then(check_serving).transpose()?;
-    let charge = service.budget.charge(WATCH_BYTES + 2 * (start.len() + end.len()))?;
+    let charge = WatchCharge::new(
+        service.account(&request.keyspace),
+        WATCH_BYTES + 2 * (start.len() + end.len()),
+    )?;
     let registration = shared::WatchRegistration::new(&service.sharing, checked.fingerprint);
     let fingerprint = (!request.no_tokens).then_some(checked.fingerprint);
     let opened = open_sources(&service, &call, &request, checked, registration.has_equal).await;
@@ -225,7 +239,7 @@ async fn open_watchers(
     filter: &Filter,
 ) -> Result<Vec<(RangeWatcher, Header)>, ApiError> {
     // Opening takes about as much memory as the watchers, which are then charged without a check.
-    let _opening = service.budget.charge(starts.len() * WATCHER_BYTES)?;
+    let _opening = WatchCharge::new(service.account(keyspace), starts.len() * WATCHER_BYTES)?;
     let mut watchers = Vec::new();
     while !starts.is_empty() {
         let round = std::mem::take(&mut starts);

@@ -217,7 +217,7 @@ impl RangeWatcher {
             needs_other_node: false,
             catch_up_deadline: None,
             backoff: REOPEN_BACKOFF,
-            _charge: service.budget.charge_anyway(WATCHER_BYTES),
+            _charge: WatchCharge::forced(service.account(keyspace), WATCHER_BYTES),
         }
     }
 

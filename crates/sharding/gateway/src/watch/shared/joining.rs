@@ -73,7 +73,10 @@ pub(in crate::watch) async fn subscribe(
 ) -> Result<OpenedSources, ApiError> {
     // `checked` is the validated request, with its start in each range.
     let missing = checked.starts;
-    let _charge = service.budget.charge(SUBSCRIPTION_BYTES + missing.len() * READER_BYTES)?;
+    let _charge = WatchCharge::new(
+        service.account(&request.keyspace),
+        SUBSCRIPTION_BYTES + missing.len() * READER_BYTES,
+    )?;
     let topic = Topic::of(service, &request.keyspace, &checked.filter);
     let member = TopicMember { id: topic.with(|state| state.add_watch()), topic, _charge };
     let mut pending = PendingSubscription {

@@ -32,6 +32,7 @@ use super::event_buffer::{BufferedRevision, EventBuffer, LeaveReason, Reader};
 use super::topic::{BufferId, Topic};
 use crate::types::{ApiError, Header};
 use crate::watch::range_watcher::{PROGRESS_EVERY, RangeItem, RangeWatcher};
+use crate::watch_budget::WatchCharge;
 
 /// Memory of a buffer and its task, without the watcher and the log.
 const BUFFER_BYTES: usize = 2_560;
@@ -70,7 +71,8 @@ pub(super) fn start(
     // `contain` catches a panic of the task.
     spawn(contain(Box::pin(async move {
         // Counts the buffer in the node's memory budget for watches, even above its limit.
-        let _charge = writer.topic.service.budget.charge_anyway(BUFFER_BYTES);
+        let account = writer.topic.service.account(&writer.topic.keyspace);
+        let _charge = WatchCharge::forced(account, BUFFER_BYTES);
         tokio::select! {
             biased;
             () = async { while dropped.changed().await.is_ok() {} } => {}
@@ -215,11 +217,12 @@ impl BufferWriter {
         let service = &self.topic.service;
         let bytes = events.weight() + size_of::<BufferedRevision>() + size_of::<RevisionEvents>();
         let permits = u32::try_from(bytes).unwrap_or(u32::MAX);
-        let (permit, _charge) = match service.budget.charge(bytes) {
+        let account = service.account(&self.topic.keyspace);
+        let (permit, _charge) = match WatchCharge::new(account.clone(), bytes) {
             Ok(charge) => {
                 (service.sharing.log_bytes.clone().try_acquire_many_owned(permits).ok(), charge)
             }
-            Err(_) => (None, service.budget.charge_anyway(bytes)),
+            Err(_) => (None, WatchCharge::forced(account, bytes)),
         };
         BufferedRevision { events: Arc::new(events), bytes, permit, _charge }
     }

@@ -1,0 +1,110 @@
+//! Tests of the shares, through the requests of connections.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+
+use super::*;
+use crate::timeout;
+
+const MIB: usize = 1 << 20;
+
+fn accounts(bytes: usize) -> Accounts {
+    Accounts::new(MemoryLimits::uniform(bytes))
+}
+
+fn request(accounts: &Accounts, keyspace: &str, connection: &ConnectionMemory) -> RequestMemory {
+    let request = connection.begin_request(false).unwrap();
+    request.enter(|| accounts.enter(keyspace));
+    request
+}
+
+/// Returns the responses of 1 MiB that a connection gets without reading any.
+fn unread(accounts: &Accounts, keyspace: &str, connection: &ConnectionMemory) -> Vec<Bytes> {
+    let value = Bytes::from(vec![0; MIB]);
+    let respond = || {
+        let request = request(accounts, keyspace, connection);
+        request.try_hold(MIB).then(|| request.charge_frame(value.clone()))
+    };
+    std::iter::from_fn(respond).collect()
+}
+
+#[test]
+fn one_keyspace_gets_most_of_a_pool_and_four_greedy_ones_leave_some() {
+    let accounts = accounts(288 * MIB);
+    let fill = |keyspace: &str| {
+        let mut charge = accounts.of(keyspace).charge(MemoryPool::Watches);
+        while charge.try_grow(MIB).is_ok() {}
+        charge
+    };
+    let held = ["a", "b", "c", "d", "quiet"].map(fill);
+    assert_eq!(held.each_ref().map(|charge| charge.bytes() / MIB), [224, 24, 9, 9, 9]);
+    assert_eq!(accounts.of("a").usage().memory_bytes, 224 << 20);
+    drop(held);
+    assert_eq!(accounts.memory_bytes(MemoryPool::Watches), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_over_its_share_waits_in_order_and_alone() {
+    let (accounts, stopped) = (accounts(64 * MIB), ConnectionMemory::default());
+    let mut frames = unread(&accounts, "a", &stopped);
+    assert_eq!(frames.len(), 10);
+    let [cancelled, first, second] = [(); 3].map(|()| request(&accounts, "a", &stopped));
+    assert!(cancelled.reserve(MIB).now_or_never().is_none());
+    let (mut first, mut second) = (pin!(first.reserve(8 * MIB)), pin!(second.reserve(MIB)));
+    assert!(first.as_mut().now_or_never().is_none());
+    assert!(timeout(Duration::from_secs(1), &mut second).await.is_err());
+    assert_eq!(accounts.of("a").usage().memory_wait, Duration::from_secs(1));
+    assert!(request(&accounts, "a", &ConnectionMemory::default()).try_hold(MIB));
+    frames.pop();
+    assert!(second.as_mut().now_or_never().is_none() && first.now_or_never().is_some());
+    frames.clear();
+    assert!(second.now_or_never().is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_connection_is_closed_only_if_another_of_its_keyspace_waits() {
+    let accounts = accounts(64 * MIB);
+    let connections: Vec<_> = (0..30).map(|_| ConnectionMemory::default()).collect();
+    let _frames: Vec<_> = connections.iter().map(|one| unread(&accounts, "a", one)).collect();
+    let is_closed = async |index: usize| {
+        timeout(Duration::from_secs(4), connections[index].until_stalled()).await.is_ok()
+    };
+    assert!(request(&accounts, "quiet", &ConnectionMemory::default()).try_hold(MIB));
+    assert!(!is_closed(0).await);
+    let other = request(&accounts, "a", &ConnectionMemory::default());
+    let mut waiting = pin!(other.reserve(MIB));
+    assert!(waiting.as_mut().now_or_never().is_none());
+    assert!(is_closed(0).await);
+    let reading = async {
+        loop {
+            connections[1].record_written(20_000);
+            crate::sleep(Duration::from_secs(1)).await;
+        }
+    };
+    tokio::select! {
+        is_closed = is_closed(1) => assert!(!is_closed),
+        () = reading => {}
+    }
+}
+
+#[test]
+fn unread_events_stop_their_stream_but_no_response() {
+    let (accounts, connection) = (accounts(64 * MIB), ConnectionMemory::default());
+    let watch = request(&accounts, "a", &connection);
+    let mut gate = StreamGate::new(&watch, ResponseFlow::Events).unwrap();
+    let event = Bytes::from(vec![0; MIB]);
+    let mut next = || {
+        let produce = |_: &mut std::task::Context<'_>| Poll::Ready(event.clone());
+        let event = poll_fn(|context| gate.poll(context, produce)).now_or_never()?;
+        Some(watch.charge_frame(event))
+    };
+    let mut frames: Vec<_> = std::iter::from_fn(&mut next).collect();
+    assert_eq!((frames.len(), unread(&accounts, "a", &connection).len()), (10, 10));
+    frames.pop();
+    assert!(next().is_some());
+}
