@@ -68,6 +68,16 @@ function calls(range, ago, kind) {
   );
 }
 
+/** The resources that a keyspace uses, and the percentages of the time that it waits. */
+const load = (cpu_millicores, memory_bytes, retained_bytes, cpu = 0, memory = 0, rate = 0) => ({
+  cpu_millicores,
+  memory_bytes,
+  retained_bytes,
+  cpu_wait_percent: cpu,
+  memory_wait_percent: memory,
+  rate_wait_percent: rate,
+});
+
 const overview = () => {
   const down = nodes.filter((node) => node.isDown);
   const isServed = ranges.every((range) => range.leader);
@@ -152,6 +162,15 @@ const overview = () => {
       stored_bytes: 3 * 2 ** 30,
       traffic: { requests_per_s: 1200, p99_us: 4100, watches: 210 },
     })),
+    loads: {
+      keyspaces: {
+        "": load(8, 40e3, 0),
+        default: load(Math.round(210 * jitter), 1.2e6, 0.4e9, 2),
+        etcd: load(Math.round(1840 * jitter), 212e6, 1.7e9, 74, 12),
+        orders: load(Math.round(560 * jitter), 9e6, 3.2e9, 4, 0, 61),
+      },
+      missing_nodes: down.map(({ id }) => id),
+    },
     tenants: [
       { name: "etcd", connections: 70, connections_max: 1000, refused: 2, expires_at_s: 1 },
     ],

@@ -83,6 +83,35 @@ export const views = ({ nodes, open, close, put }) => ({
     await close(page, "latencies");
   },
 
+  async "the overview lists the busiest keyspace first, and no dropped one"() {
+    const page = await open("overview");
+    const region = page.getByRole("region", { name: "Resource usage" });
+    await region.waitFor();
+    const etcd = {
+      cpu_millicores: 1500,
+      memory_bytes: 2 << 20,
+      retained_bytes: 3 << 10,
+      cpu_wait_percent: 80,
+      memory_wait_percent: 5,
+      rate_wait_percent: 90,
+    };
+    let loads = { keyspaces: { dropped: etcd, etcd }, missing_nodes: [2] };
+    await change(page, "/console/api/overview", (found) => ({ ...found, loads }));
+    await page.getByText("No data from node 2.").waitFor();
+    const cells = await region.locator("tbody tr").first().locator("td").allInnerTexts();
+    const expected = ["etcd", "1.50", "2.0 MiB", "3.0 KiB", "80%", "5%", "90%"];
+    assert.deepEqual(
+      cells.map((text) => text.trim()),
+      expected,
+    );
+    assert.deepEqual(await region.locator(".bad").allInnerTexts(), ["80%"]);
+    assert.equal(await region.getByText("dropped").count(), 0);
+    // Zeros would claim that the cluster is idle.
+    loads = { keyspaces: {}, missing_nodes: [1, 2, 3] };
+    await region.waitFor({ state: "detached" });
+    await close(page, "usage");
+  },
+
   async "the overview shows the last backups as text, or how to create one"() {
     const page = await open("overview");
     await page.getByText("holdfast backup create STORE").waitFor();

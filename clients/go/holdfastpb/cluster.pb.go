@@ -339,7 +339,7 @@ func (x RecordDifference_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RecordDifference_Kind.Descriptor instead.
 func (RecordDifference_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{64, 0}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{66, 0}
 }
 
 type RecordDifference_Change int32
@@ -391,7 +391,7 @@ func (x RecordDifference_Change) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RecordDifference_Change.Descriptor instead.
 func (RecordDifference_Change) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{64, 1}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{66, 1}
 }
 
 type InitRequest struct {
@@ -4212,6 +4212,7 @@ type HotKeysResponse struct {
 	WithheldKeyspaces []string               `protobuf:"bytes,4,rep,name=withheld_keyspaces,json=withheldKeyspaces,proto3" json:"withheld_keyspaces,omitempty"`
 	Minutes           []*CallMinute          `protobuf:"bytes,5,rep,name=minutes,proto3" json:"minutes,omitempty"`
 	Keyspaces         []*KeyspaceActivity    `protobuf:"bytes,6,rep,name=keyspaces,proto3" json:"keyspaces,omitempty"`
+	Usage             *NodeUsage             `protobuf:"bytes,7,opt,name=usage,proto3" json:"usage,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -4288,6 +4289,157 @@ func (x *HotKeysResponse) GetKeyspaces() []*KeyspaceActivity {
 	return nil
 }
 
+func (x *HotKeysResponse) GetUsage() *NodeUsage {
+	if x != nil {
+		return x.Usage
+	}
+	return nil
+}
+
+type NodeUsage struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	MonotonicUs   uint64                 `protobuf:"varint,1,opt,name=monotonic_us,json=monotonicUs,proto3" json:"monotonic_us,omitempty"`
+	Keyspaces     []*KeyspaceUsage       `protobuf:"bytes,2,rep,name=keyspaces,proto3" json:"keyspaces,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodeUsage) Reset() {
+	*x = NodeUsage{}
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[56]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeUsage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeUsage) ProtoMessage() {}
+
+func (x *NodeUsage) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[56]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeUsage.ProtoReflect.Descriptor instead.
+func (*NodeUsage) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{56}
+}
+
+func (x *NodeUsage) GetMonotonicUs() uint64 {
+	if x != nil {
+		return x.MonotonicUs
+	}
+	return 0
+}
+
+func (x *NodeUsage) GetKeyspaces() []*KeyspaceUsage {
+	if x != nil {
+		return x.Keyspaces
+	}
+	return nil
+}
+
+type KeyspaceUsage struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Keyspace      string                 `protobuf:"bytes,1,opt,name=keyspace,proto3" json:"keyspace,omitempty"`
+	CpuUs         uint64                 `protobuf:"varint,2,opt,name=cpu_us,json=cpuUs,proto3" json:"cpu_us,omitempty"`
+	MemoryBytes   uint64                 `protobuf:"varint,3,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
+	RetainedBytes uint64                 `protobuf:"varint,4,opt,name=retained_bytes,json=retainedBytes,proto3" json:"retained_bytes,omitempty"`
+	CpuWaitUs     uint64                 `protobuf:"varint,5,opt,name=cpu_wait_us,json=cpuWaitUs,proto3" json:"cpu_wait_us,omitempty"`
+	MemoryWaitUs  uint64                 `protobuf:"varint,6,opt,name=memory_wait_us,json=memoryWaitUs,proto3" json:"memory_wait_us,omitempty"`
+	RateWaitUs    uint64                 `protobuf:"varint,7,opt,name=rate_wait_us,json=rateWaitUs,proto3" json:"rate_wait_us,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyspaceUsage) Reset() {
+	*x = KeyspaceUsage{}
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[57]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyspaceUsage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyspaceUsage) ProtoMessage() {}
+
+func (x *KeyspaceUsage) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[57]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyspaceUsage.ProtoReflect.Descriptor instead.
+func (*KeyspaceUsage) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{57}
+}
+
+func (x *KeyspaceUsage) GetKeyspace() string {
+	if x != nil {
+		return x.Keyspace
+	}
+	return ""
+}
+
+func (x *KeyspaceUsage) GetCpuUs() uint64 {
+	if x != nil {
+		return x.CpuUs
+	}
+	return 0
+}
+
+func (x *KeyspaceUsage) GetMemoryBytes() uint64 {
+	if x != nil {
+		return x.MemoryBytes
+	}
+	return 0
+}
+
+func (x *KeyspaceUsage) GetRetainedBytes() uint64 {
+	if x != nil {
+		return x.RetainedBytes
+	}
+	return 0
+}
+
+func (x *KeyspaceUsage) GetCpuWaitUs() uint64 {
+	if x != nil {
+		return x.CpuWaitUs
+	}
+	return 0
+}
+
+func (x *KeyspaceUsage) GetMemoryWaitUs() uint64 {
+	if x != nil {
+		return x.MemoryWaitUs
+	}
+	return 0
+}
+
+func (x *KeyspaceUsage) GetRateWaitUs() uint64 {
+	if x != nil {
+		return x.RateWaitUs
+	}
+	return 0
+}
+
 type KeyspaceActivity struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Keyspace      string                 `protobuf:"bytes,1,opt,name=keyspace,proto3" json:"keyspace,omitempty"`
@@ -4300,7 +4452,7 @@ type KeyspaceActivity struct {
 
 func (x *KeyspaceActivity) Reset() {
 	*x = KeyspaceActivity{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[56]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4312,7 +4464,7 @@ func (x *KeyspaceActivity) String() string {
 func (*KeyspaceActivity) ProtoMessage() {}
 
 func (x *KeyspaceActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[56]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4325,7 +4477,7 @@ func (x *KeyspaceActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyspaceActivity.ProtoReflect.Descriptor instead.
 func (*KeyspaceActivity) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{56}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *KeyspaceActivity) GetKeyspace() string {
@@ -4373,7 +4525,7 @@ type HotKey struct {
 
 func (x *HotKey) Reset() {
 	*x = HotKey{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[57]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4385,7 +4537,7 @@ func (x *HotKey) String() string {
 func (*HotKey) ProtoMessage() {}
 
 func (x *HotKey) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[57]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4398,7 +4550,7 @@ func (x *HotKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotKey.ProtoReflect.Descriptor instead.
 func (*HotKey) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{57}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *HotKey) GetKeyspace() string {
@@ -4475,7 +4627,7 @@ type RangeCalls struct {
 
 func (x *RangeCalls) Reset() {
 	*x = RangeCalls{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[58]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4487,7 +4639,7 @@ func (x *RangeCalls) String() string {
 func (*RangeCalls) ProtoMessage() {}
 
 func (x *RangeCalls) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[58]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4500,7 +4652,7 @@ func (x *RangeCalls) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeCalls.ProtoReflect.Descriptor instead.
 func (*RangeCalls) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{58}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RangeCalls) GetRangeId() uint64 {
@@ -4534,7 +4686,7 @@ type CallMinute struct {
 
 func (x *CallMinute) Reset() {
 	*x = CallMinute{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[59]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4546,7 +4698,7 @@ func (x *CallMinute) String() string {
 func (*CallMinute) ProtoMessage() {}
 
 func (x *CallMinute) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[59]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4559,7 +4711,7 @@ func (x *CallMinute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallMinute.ProtoReflect.Descriptor instead.
 func (*CallMinute) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{59}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *CallMinute) GetMinutesAgo() uint32 {
@@ -4585,7 +4737,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[60]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4597,7 +4749,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[60]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4610,7 +4762,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{60}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *CheckRequest) GetRangeId() uint64 {
@@ -4631,7 +4783,7 @@ type CheckResponse struct {
 
 func (x *CheckResponse) Reset() {
 	*x = CheckResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[61]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4643,7 +4795,7 @@ func (x *CheckResponse) String() string {
 func (*CheckResponse) ProtoMessage() {}
 
 func (x *CheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[61]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4656,7 +4808,7 @@ func (x *CheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
 func (*CheckResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{61}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *CheckResponse) GetReadBytes() uint64 {
@@ -4692,7 +4844,7 @@ type CheckResult struct {
 
 func (x *CheckResult) Reset() {
 	*x = CheckResult{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[62]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4704,7 +4856,7 @@ func (x *CheckResult) String() string {
 func (*CheckResult) ProtoMessage() {}
 
 func (x *CheckResult) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[62]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4717,7 +4869,7 @@ func (x *CheckResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResult.ProtoReflect.Descriptor instead.
 func (*CheckResult) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{62}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *CheckResult) GetReplicas() uint32 {
@@ -4763,7 +4915,7 @@ type Difference struct {
 
 func (x *Difference) Reset() {
 	*x = Difference{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[63]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4775,7 +4927,7 @@ func (x *Difference) String() string {
 func (*Difference) ProtoMessage() {}
 
 func (x *Difference) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[63]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4788,7 +4940,7 @@ func (x *Difference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Difference.ProtoReflect.Descriptor instead.
 func (*Difference) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{63}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Difference) GetReplicaId() uint64 {
@@ -4852,7 +5004,7 @@ type RecordDifference struct {
 
 func (x *RecordDifference) Reset() {
 	*x = RecordDifference{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[64]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4864,7 +5016,7 @@ func (x *RecordDifference) String() string {
 func (*RecordDifference) ProtoMessage() {}
 
 func (x *RecordDifference) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[64]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4877,7 +5029,7 @@ func (x *RecordDifference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordDifference.ProtoReflect.Descriptor instead.
 func (*RecordDifference) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{64}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RecordDifference) GetKind() RecordDifference_Kind {
@@ -4921,7 +5073,7 @@ type CutRequest struct {
 
 func (x *CutRequest) Reset() {
 	*x = CutRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[65]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4933,7 +5085,7 @@ func (x *CutRequest) String() string {
 func (*CutRequest) ProtoMessage() {}
 
 func (x *CutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[65]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4946,7 +5098,7 @@ func (x *CutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutRequest.ProtoReflect.Descriptor instead.
 func (*CutRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{65}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *CutRequest) GetKeyspaces() []string {
@@ -5001,7 +5153,7 @@ type CutResponse struct {
 
 func (x *CutResponse) Reset() {
 	*x = CutResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[66]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5013,7 +5165,7 @@ func (x *CutResponse) String() string {
 func (*CutResponse) ProtoMessage() {}
 
 func (x *CutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[66]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5026,7 +5178,7 @@ func (x *CutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutResponse.ProtoReflect.Descriptor instead.
 func (*CutResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{66}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *CutResponse) GetClusterId() []byte {
@@ -5105,7 +5257,7 @@ type CutSpan struct {
 
 func (x *CutSpan) Reset() {
 	*x = CutSpan{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[67]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5117,7 +5269,7 @@ func (x *CutSpan) String() string {
 func (*CutSpan) ProtoMessage() {}
 
 func (x *CutSpan) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[67]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5130,7 +5282,7 @@ func (x *CutSpan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutSpan.ProtoReflect.Descriptor instead.
 func (*CutSpan) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{67}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *CutSpan) GetKeyspaceId() uint64 {
@@ -5179,7 +5331,7 @@ type ReleaseMarksRequest struct {
 
 func (x *ReleaseMarksRequest) Reset() {
 	*x = ReleaseMarksRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[68]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5191,7 +5343,7 @@ func (x *ReleaseMarksRequest) String() string {
 func (*ReleaseMarksRequest) ProtoMessage() {}
 
 func (x *ReleaseMarksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[68]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5204,7 +5356,7 @@ func (x *ReleaseMarksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseMarksRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseMarksRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{68}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ReleaseMarksRequest) GetKeyspaces() []string {
@@ -5236,7 +5388,7 @@ type ReleaseMarksResponse struct {
 
 func (x *ReleaseMarksResponse) Reset() {
 	*x = ReleaseMarksResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[69]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5248,7 +5400,7 @@ func (x *ReleaseMarksResponse) String() string {
 func (*ReleaseMarksResponse) ProtoMessage() {}
 
 func (x *ReleaseMarksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[69]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5261,7 +5413,7 @@ func (x *ReleaseMarksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseMarksResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseMarksResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{69}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{71}
 }
 
 type ReplaceKeyspaceRequest struct {
@@ -5279,7 +5431,7 @@ type ReplaceKeyspaceRequest struct {
 
 func (x *ReplaceKeyspaceRequest) Reset() {
 	*x = ReplaceKeyspaceRequest{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[70]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5291,7 +5443,7 @@ func (x *ReplaceKeyspaceRequest) String() string {
 func (*ReplaceKeyspaceRequest) ProtoMessage() {}
 
 func (x *ReplaceKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[70]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5304,7 +5456,7 @@ func (x *ReplaceKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{70}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ReplaceKeyspaceRequest) GetName() string {
@@ -5366,7 +5518,7 @@ type ReplaceKeyspaceResponse struct {
 
 func (x *ReplaceKeyspaceResponse) Reset() {
 	*x = ReplaceKeyspaceResponse{}
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[71]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5378,7 +5530,7 @@ func (x *ReplaceKeyspaceResponse) String() string {
 func (*ReplaceKeyspaceResponse) ProtoMessage() {}
 
 func (x *ReplaceKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_cluster_proto_msgTypes[71]
+	mi := &file_holdfast_v1_cluster_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5391,7 +5543,7 @@ func (x *ReplaceKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*ReplaceKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{71}
+	return file_holdfast_v1_cluster_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ReplaceKeyspaceResponse) GetKeyspace() *Keyspace {
@@ -5757,14 +5909,27 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"durationMs\"\x16\n" +
 	"\x14MaintainNodeResponse\"*\n" +
 	"\x0eHotKeysRequest\x12\x18\n" +
-	"\ahistory\x18\x01 \x01(\bR\ahistory\"\xa3\x02\n" +
+	"\ahistory\x18\x01 \x01(\bR\ahistory\"\xd1\x02\n" +
 	"\x0fHotKeysResponse\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12'\n" +
 	"\x04keys\x18\x02 \x03(\v2\x13.holdfast.v1.HotKeyR\x04keys\x12/\n" +
 	"\x06ranges\x18\x03 \x03(\v2\x17.holdfast.v1.RangeCallsR\x06ranges\x12-\n" +
 	"\x12withheld_keyspaces\x18\x04 \x03(\tR\x11withheldKeyspaces\x121\n" +
 	"\aminutes\x18\x05 \x03(\v2\x17.holdfast.v1.CallMinuteR\aminutes\x12;\n" +
-	"\tkeyspaces\x18\x06 \x03(\v2\x1d.holdfast.v1.KeyspaceActivityR\tkeyspaces\"v\n" +
+	"\tkeyspaces\x18\x06 \x03(\v2\x1d.holdfast.v1.KeyspaceActivityR\tkeyspaces\x12,\n" +
+	"\x05usage\x18\a \x01(\v2\x16.holdfast.v1.NodeUsageR\x05usage\"h\n" +
+	"\tNodeUsage\x12!\n" +
+	"\fmonotonic_us\x18\x01 \x01(\x04R\vmonotonicUs\x128\n" +
+	"\tkeyspaces\x18\x02 \x03(\v2\x1a.holdfast.v1.KeyspaceUsageR\tkeyspaces\"\xf4\x01\n" +
+	"\rKeyspaceUsage\x12\x1a\n" +
+	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x15\n" +
+	"\x06cpu_us\x18\x02 \x01(\x04R\x05cpuUs\x12!\n" +
+	"\fmemory_bytes\x18\x03 \x01(\x04R\vmemoryBytes\x12%\n" +
+	"\x0eretained_bytes\x18\x04 \x01(\x04R\rretainedBytes\x12\x1e\n" +
+	"\vcpu_wait_us\x18\x05 \x01(\x04R\tcpuWaitUs\x12$\n" +
+	"\x0ememory_wait_us\x18\x06 \x01(\x04R\fmemoryWaitUs\x12 \n" +
+	"\frate_wait_us\x18\a \x01(\x04R\n" +
+	"rateWaitUs\"v\n" +
 	"\x10KeyspaceActivity\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05reads\x18\x02 \x03(\x04R\x05reads\x12\x16\n" +
@@ -5949,7 +6114,7 @@ func file_holdfast_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_holdfast_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_holdfast_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 72)
+var file_holdfast_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 74)
 var file_holdfast_v1_cluster_proto_goTypes = []any{
 	(Splits)(0),                     // 0: holdfast.v1.Splits
 	(Compaction)(0),                 // 1: holdfast.v1.Compaction
@@ -6014,24 +6179,26 @@ var file_holdfast_v1_cluster_proto_goTypes = []any{
 	(*MaintainNodeResponse)(nil),    // 60: holdfast.v1.MaintainNodeResponse
 	(*HotKeysRequest)(nil),          // 61: holdfast.v1.HotKeysRequest
 	(*HotKeysResponse)(nil),         // 62: holdfast.v1.HotKeysResponse
-	(*KeyspaceActivity)(nil),        // 63: holdfast.v1.KeyspaceActivity
-	(*HotKey)(nil),                  // 64: holdfast.v1.HotKey
-	(*RangeCalls)(nil),              // 65: holdfast.v1.RangeCalls
-	(*CallMinute)(nil),              // 66: holdfast.v1.CallMinute
-	(*CheckRequest)(nil),            // 67: holdfast.v1.CheckRequest
-	(*CheckResponse)(nil),           // 68: holdfast.v1.CheckResponse
-	(*CheckResult)(nil),             // 69: holdfast.v1.CheckResult
-	(*Difference)(nil),              // 70: holdfast.v1.Difference
-	(*RecordDifference)(nil),        // 71: holdfast.v1.RecordDifference
-	(*CutRequest)(nil),              // 72: holdfast.v1.CutRequest
-	(*CutResponse)(nil),             // 73: holdfast.v1.CutResponse
-	(*CutSpan)(nil),                 // 74: holdfast.v1.CutSpan
-	(*ReleaseMarksRequest)(nil),     // 75: holdfast.v1.ReleaseMarksRequest
-	(*ReleaseMarksResponse)(nil),    // 76: holdfast.v1.ReleaseMarksResponse
-	(*ReplaceKeyspaceRequest)(nil),  // 77: holdfast.v1.ReplaceKeyspaceRequest
-	(*ReplaceKeyspaceResponse)(nil), // 78: holdfast.v1.ReplaceKeyspaceResponse
-	(*BackupSchedule)(nil),          // 79: holdfast.v1.BackupSchedule
-	(*ReadPoint)(nil),               // 80: holdfast.v1.ReadPoint
+	(*NodeUsage)(nil),               // 63: holdfast.v1.NodeUsage
+	(*KeyspaceUsage)(nil),           // 64: holdfast.v1.KeyspaceUsage
+	(*KeyspaceActivity)(nil),        // 65: holdfast.v1.KeyspaceActivity
+	(*HotKey)(nil),                  // 66: holdfast.v1.HotKey
+	(*RangeCalls)(nil),              // 67: holdfast.v1.RangeCalls
+	(*CallMinute)(nil),              // 68: holdfast.v1.CallMinute
+	(*CheckRequest)(nil),            // 69: holdfast.v1.CheckRequest
+	(*CheckResponse)(nil),           // 70: holdfast.v1.CheckResponse
+	(*CheckResult)(nil),             // 71: holdfast.v1.CheckResult
+	(*Difference)(nil),              // 72: holdfast.v1.Difference
+	(*RecordDifference)(nil),        // 73: holdfast.v1.RecordDifference
+	(*CutRequest)(nil),              // 74: holdfast.v1.CutRequest
+	(*CutResponse)(nil),             // 75: holdfast.v1.CutResponse
+	(*CutSpan)(nil),                 // 76: holdfast.v1.CutSpan
+	(*ReleaseMarksRequest)(nil),     // 77: holdfast.v1.ReleaseMarksRequest
+	(*ReleaseMarksResponse)(nil),    // 78: holdfast.v1.ReleaseMarksResponse
+	(*ReplaceKeyspaceRequest)(nil),  // 79: holdfast.v1.ReplaceKeyspaceRequest
+	(*ReplaceKeyspaceResponse)(nil), // 80: holdfast.v1.ReplaceKeyspaceResponse
+	(*BackupSchedule)(nil),          // 81: holdfast.v1.BackupSchedule
+	(*ReadPoint)(nil),               // 82: holdfast.v1.ReadPoint
 }
 var file_holdfast_v1_cluster_proto_depIdxs = []int32{
 	0,  // 0: holdfast.v1.InitRequest.splits:type_name -> holdfast.v1.Splits
@@ -6052,7 +6219,7 @@ var file_holdfast_v1_cluster_proto_depIdxs = []int32{
 	18, // 15: holdfast.v1.StatusResponse.replicas:type_name -> holdfast.v1.ReplicaStatus
 	27, // 16: holdfast.v1.StatusResponse.waits:type_name -> holdfast.v1.RangeWait
 	26, // 17: holdfast.v1.StatusResponse.figures:type_name -> holdfast.v1.NodeFigures
-	79, // 18: holdfast.v1.StatusResponse.backups:type_name -> holdfast.v1.BackupSchedule
+	81, // 18: holdfast.v1.StatusResponse.backups:type_name -> holdfast.v1.BackupSchedule
 	25, // 19: holdfast.v1.StatusResponse.etcd_ports:type_name -> holdfast.v1.EtcdPort
 	21, // 20: holdfast.v1.StatusResponse.latencies:type_name -> holdfast.v1.NodeLatencies
 	23, // 21: holdfast.v1.StatusResponse.leadership:type_name -> holdfast.v1.NodeLeadership
@@ -6079,74 +6246,76 @@ var file_holdfast_v1_cluster_proto_depIdxs = []int32{
 	10, // 42: holdfast.v1.Move.remove:type_name -> holdfast.v1.Replica
 	51, // 43: holdfast.v1.Move.snapshot:type_name -> holdfast.v1.SnapshotProgress
 	50, // 44: holdfast.v1.MoveReplicaResponse.wished:type_name -> holdfast.v1.Move
-	64, // 45: holdfast.v1.HotKeysResponse.keys:type_name -> holdfast.v1.HotKey
-	65, // 46: holdfast.v1.HotKeysResponse.ranges:type_name -> holdfast.v1.RangeCalls
-	66, // 47: holdfast.v1.HotKeysResponse.minutes:type_name -> holdfast.v1.CallMinute
-	63, // 48: holdfast.v1.HotKeysResponse.keyspaces:type_name -> holdfast.v1.KeyspaceActivity
-	65, // 49: holdfast.v1.CallMinute.ranges:type_name -> holdfast.v1.RangeCalls
-	69, // 50: holdfast.v1.CheckResponse.result:type_name -> holdfast.v1.CheckResult
-	70, // 51: holdfast.v1.CheckResult.differences:type_name -> holdfast.v1.Difference
-	71, // 52: holdfast.v1.Difference.records:type_name -> holdfast.v1.RecordDifference
-	5,  // 53: holdfast.v1.RecordDifference.kind:type_name -> holdfast.v1.RecordDifference.Kind
-	6,  // 54: holdfast.v1.RecordDifference.change:type_name -> holdfast.v1.RecordDifference.Change
-	13, // 55: holdfast.v1.CutResponse.keyspaces:type_name -> holdfast.v1.Keyspace
-	74, // 56: holdfast.v1.CutResponse.spans:type_name -> holdfast.v1.CutSpan
-	13, // 57: holdfast.v1.CutResponse.unavailable:type_name -> holdfast.v1.Keyspace
-	80, // 58: holdfast.v1.CutSpan.point:type_name -> holdfast.v1.ReadPoint
-	13, // 59: holdfast.v1.ReplaceKeyspaceResponse.keyspace:type_name -> holdfast.v1.Keyspace
-	7,  // 60: holdfast.v1.Cluster.Init:input_type -> holdfast.v1.InitRequest
-	15, // 61: holdfast.v1.Cluster.Map:input_type -> holdfast.v1.MapRequest
-	15, // 62: holdfast.v1.Cluster.CurrentMap:input_type -> holdfast.v1.MapRequest
-	15, // 63: holdfast.v1.Cluster.WatchMap:input_type -> holdfast.v1.MapRequest
-	17, // 64: holdfast.v1.Cluster.Status:input_type -> holdfast.v1.StatusRequest
-	28, // 65: holdfast.v1.Cluster.StateHash:input_type -> holdfast.v1.StateHashRequest
-	30, // 66: holdfast.v1.Cluster.TransferLeader:input_type -> holdfast.v1.TransferLeaderRequest
-	32, // 67: holdfast.v1.Cluster.PreferLeaders:input_type -> holdfast.v1.PreferLeadersRequest
-	34, // 68: holdfast.v1.Cluster.CreateKeyspace:input_type -> holdfast.v1.CreateKeyspaceRequest
-	36, // 69: holdfast.v1.Cluster.AlterKeyspace:input_type -> holdfast.v1.AlterKeyspaceRequest
-	38, // 70: holdfast.v1.Cluster.DropKeyspace:input_type -> holdfast.v1.DropKeyspaceRequest
-	40, // 71: holdfast.v1.Cluster.CountKeys:input_type -> holdfast.v1.CountKeysRequest
-	42, // 72: holdfast.v1.Cluster.FinalizeUpgrade:input_type -> holdfast.v1.FinalizeUpgradeRequest
-	44, // 73: holdfast.v1.Cluster.Moves:input_type -> holdfast.v1.MovesRequest
-	53, // 74: holdfast.v1.Cluster.MoveReplica:input_type -> holdfast.v1.MoveReplicaRequest
-	47, // 75: holdfast.v1.Cluster.SplitRange:input_type -> holdfast.v1.SplitRangeRequest
-	55, // 76: holdfast.v1.Cluster.DrainNode:input_type -> holdfast.v1.DrainNodeRequest
-	57, // 77: holdfast.v1.Cluster.RemoveNode:input_type -> holdfast.v1.RemoveNodeRequest
-	59, // 78: holdfast.v1.Cluster.MaintainNode:input_type -> holdfast.v1.MaintainNodeRequest
-	61, // 79: holdfast.v1.Cluster.HotKeys:input_type -> holdfast.v1.HotKeysRequest
-	67, // 80: holdfast.v1.Cluster.Check:input_type -> holdfast.v1.CheckRequest
-	72, // 81: holdfast.v1.Cluster.Cut:input_type -> holdfast.v1.CutRequest
-	75, // 82: holdfast.v1.Cluster.ReleaseMarks:input_type -> holdfast.v1.ReleaseMarksRequest
-	77, // 83: holdfast.v1.Cluster.ReplaceKeyspace:input_type -> holdfast.v1.ReplaceKeyspaceRequest
-	8,  // 84: holdfast.v1.Cluster.Init:output_type -> holdfast.v1.InitResponse
-	16, // 85: holdfast.v1.Cluster.Map:output_type -> holdfast.v1.MapResponse
-	16, // 86: holdfast.v1.Cluster.CurrentMap:output_type -> holdfast.v1.MapResponse
-	16, // 87: holdfast.v1.Cluster.WatchMap:output_type -> holdfast.v1.MapResponse
-	20, // 88: holdfast.v1.Cluster.Status:output_type -> holdfast.v1.StatusResponse
-	29, // 89: holdfast.v1.Cluster.StateHash:output_type -> holdfast.v1.StateHashResponse
-	31, // 90: holdfast.v1.Cluster.TransferLeader:output_type -> holdfast.v1.TransferLeaderResponse
-	33, // 91: holdfast.v1.Cluster.PreferLeaders:output_type -> holdfast.v1.PreferLeadersResponse
-	35, // 92: holdfast.v1.Cluster.CreateKeyspace:output_type -> holdfast.v1.CreateKeyspaceResponse
-	37, // 93: holdfast.v1.Cluster.AlterKeyspace:output_type -> holdfast.v1.AlterKeyspaceResponse
-	39, // 94: holdfast.v1.Cluster.DropKeyspace:output_type -> holdfast.v1.DropKeyspaceResponse
-	41, // 95: holdfast.v1.Cluster.CountKeys:output_type -> holdfast.v1.CountKeysResponse
-	43, // 96: holdfast.v1.Cluster.FinalizeUpgrade:output_type -> holdfast.v1.FinalizeUpgradeResponse
-	45, // 97: holdfast.v1.Cluster.Moves:output_type -> holdfast.v1.MovesResponse
-	54, // 98: holdfast.v1.Cluster.MoveReplica:output_type -> holdfast.v1.MoveReplicaResponse
-	48, // 99: holdfast.v1.Cluster.SplitRange:output_type -> holdfast.v1.SplitRangeResponse
-	56, // 100: holdfast.v1.Cluster.DrainNode:output_type -> holdfast.v1.DrainNodeResponse
-	58, // 101: holdfast.v1.Cluster.RemoveNode:output_type -> holdfast.v1.RemoveNodeResponse
-	60, // 102: holdfast.v1.Cluster.MaintainNode:output_type -> holdfast.v1.MaintainNodeResponse
-	62, // 103: holdfast.v1.Cluster.HotKeys:output_type -> holdfast.v1.HotKeysResponse
-	68, // 104: holdfast.v1.Cluster.Check:output_type -> holdfast.v1.CheckResponse
-	73, // 105: holdfast.v1.Cluster.Cut:output_type -> holdfast.v1.CutResponse
-	76, // 106: holdfast.v1.Cluster.ReleaseMarks:output_type -> holdfast.v1.ReleaseMarksResponse
-	78, // 107: holdfast.v1.Cluster.ReplaceKeyspace:output_type -> holdfast.v1.ReplaceKeyspaceResponse
-	84, // [84:108] is the sub-list for method output_type
-	60, // [60:84] is the sub-list for method input_type
-	60, // [60:60] is the sub-list for extension type_name
-	60, // [60:60] is the sub-list for extension extendee
-	0,  // [0:60] is the sub-list for field type_name
+	66, // 45: holdfast.v1.HotKeysResponse.keys:type_name -> holdfast.v1.HotKey
+	67, // 46: holdfast.v1.HotKeysResponse.ranges:type_name -> holdfast.v1.RangeCalls
+	68, // 47: holdfast.v1.HotKeysResponse.minutes:type_name -> holdfast.v1.CallMinute
+	65, // 48: holdfast.v1.HotKeysResponse.keyspaces:type_name -> holdfast.v1.KeyspaceActivity
+	63, // 49: holdfast.v1.HotKeysResponse.usage:type_name -> holdfast.v1.NodeUsage
+	64, // 50: holdfast.v1.NodeUsage.keyspaces:type_name -> holdfast.v1.KeyspaceUsage
+	67, // 51: holdfast.v1.CallMinute.ranges:type_name -> holdfast.v1.RangeCalls
+	71, // 52: holdfast.v1.CheckResponse.result:type_name -> holdfast.v1.CheckResult
+	72, // 53: holdfast.v1.CheckResult.differences:type_name -> holdfast.v1.Difference
+	73, // 54: holdfast.v1.Difference.records:type_name -> holdfast.v1.RecordDifference
+	5,  // 55: holdfast.v1.RecordDifference.kind:type_name -> holdfast.v1.RecordDifference.Kind
+	6,  // 56: holdfast.v1.RecordDifference.change:type_name -> holdfast.v1.RecordDifference.Change
+	13, // 57: holdfast.v1.CutResponse.keyspaces:type_name -> holdfast.v1.Keyspace
+	76, // 58: holdfast.v1.CutResponse.spans:type_name -> holdfast.v1.CutSpan
+	13, // 59: holdfast.v1.CutResponse.unavailable:type_name -> holdfast.v1.Keyspace
+	82, // 60: holdfast.v1.CutSpan.point:type_name -> holdfast.v1.ReadPoint
+	13, // 61: holdfast.v1.ReplaceKeyspaceResponse.keyspace:type_name -> holdfast.v1.Keyspace
+	7,  // 62: holdfast.v1.Cluster.Init:input_type -> holdfast.v1.InitRequest
+	15, // 63: holdfast.v1.Cluster.Map:input_type -> holdfast.v1.MapRequest
+	15, // 64: holdfast.v1.Cluster.CurrentMap:input_type -> holdfast.v1.MapRequest
+	15, // 65: holdfast.v1.Cluster.WatchMap:input_type -> holdfast.v1.MapRequest
+	17, // 66: holdfast.v1.Cluster.Status:input_type -> holdfast.v1.StatusRequest
+	28, // 67: holdfast.v1.Cluster.StateHash:input_type -> holdfast.v1.StateHashRequest
+	30, // 68: holdfast.v1.Cluster.TransferLeader:input_type -> holdfast.v1.TransferLeaderRequest
+	32, // 69: holdfast.v1.Cluster.PreferLeaders:input_type -> holdfast.v1.PreferLeadersRequest
+	34, // 70: holdfast.v1.Cluster.CreateKeyspace:input_type -> holdfast.v1.CreateKeyspaceRequest
+	36, // 71: holdfast.v1.Cluster.AlterKeyspace:input_type -> holdfast.v1.AlterKeyspaceRequest
+	38, // 72: holdfast.v1.Cluster.DropKeyspace:input_type -> holdfast.v1.DropKeyspaceRequest
+	40, // 73: holdfast.v1.Cluster.CountKeys:input_type -> holdfast.v1.CountKeysRequest
+	42, // 74: holdfast.v1.Cluster.FinalizeUpgrade:input_type -> holdfast.v1.FinalizeUpgradeRequest
+	44, // 75: holdfast.v1.Cluster.Moves:input_type -> holdfast.v1.MovesRequest
+	53, // 76: holdfast.v1.Cluster.MoveReplica:input_type -> holdfast.v1.MoveReplicaRequest
+	47, // 77: holdfast.v1.Cluster.SplitRange:input_type -> holdfast.v1.SplitRangeRequest
+	55, // 78: holdfast.v1.Cluster.DrainNode:input_type -> holdfast.v1.DrainNodeRequest
+	57, // 79: holdfast.v1.Cluster.RemoveNode:input_type -> holdfast.v1.RemoveNodeRequest
+	59, // 80: holdfast.v1.Cluster.MaintainNode:input_type -> holdfast.v1.MaintainNodeRequest
+	61, // 81: holdfast.v1.Cluster.HotKeys:input_type -> holdfast.v1.HotKeysRequest
+	69, // 82: holdfast.v1.Cluster.Check:input_type -> holdfast.v1.CheckRequest
+	74, // 83: holdfast.v1.Cluster.Cut:input_type -> holdfast.v1.CutRequest
+	77, // 84: holdfast.v1.Cluster.ReleaseMarks:input_type -> holdfast.v1.ReleaseMarksRequest
+	79, // 85: holdfast.v1.Cluster.ReplaceKeyspace:input_type -> holdfast.v1.ReplaceKeyspaceRequest
+	8,  // 86: holdfast.v1.Cluster.Init:output_type -> holdfast.v1.InitResponse
+	16, // 87: holdfast.v1.Cluster.Map:output_type -> holdfast.v1.MapResponse
+	16, // 88: holdfast.v1.Cluster.CurrentMap:output_type -> holdfast.v1.MapResponse
+	16, // 89: holdfast.v1.Cluster.WatchMap:output_type -> holdfast.v1.MapResponse
+	20, // 90: holdfast.v1.Cluster.Status:output_type -> holdfast.v1.StatusResponse
+	29, // 91: holdfast.v1.Cluster.StateHash:output_type -> holdfast.v1.StateHashResponse
+	31, // 92: holdfast.v1.Cluster.TransferLeader:output_type -> holdfast.v1.TransferLeaderResponse
+	33, // 93: holdfast.v1.Cluster.PreferLeaders:output_type -> holdfast.v1.PreferLeadersResponse
+	35, // 94: holdfast.v1.Cluster.CreateKeyspace:output_type -> holdfast.v1.CreateKeyspaceResponse
+	37, // 95: holdfast.v1.Cluster.AlterKeyspace:output_type -> holdfast.v1.AlterKeyspaceResponse
+	39, // 96: holdfast.v1.Cluster.DropKeyspace:output_type -> holdfast.v1.DropKeyspaceResponse
+	41, // 97: holdfast.v1.Cluster.CountKeys:output_type -> holdfast.v1.CountKeysResponse
+	43, // 98: holdfast.v1.Cluster.FinalizeUpgrade:output_type -> holdfast.v1.FinalizeUpgradeResponse
+	45, // 99: holdfast.v1.Cluster.Moves:output_type -> holdfast.v1.MovesResponse
+	54, // 100: holdfast.v1.Cluster.MoveReplica:output_type -> holdfast.v1.MoveReplicaResponse
+	48, // 101: holdfast.v1.Cluster.SplitRange:output_type -> holdfast.v1.SplitRangeResponse
+	56, // 102: holdfast.v1.Cluster.DrainNode:output_type -> holdfast.v1.DrainNodeResponse
+	58, // 103: holdfast.v1.Cluster.RemoveNode:output_type -> holdfast.v1.RemoveNodeResponse
+	60, // 104: holdfast.v1.Cluster.MaintainNode:output_type -> holdfast.v1.MaintainNodeResponse
+	62, // 105: holdfast.v1.Cluster.HotKeys:output_type -> holdfast.v1.HotKeysResponse
+	70, // 106: holdfast.v1.Cluster.Check:output_type -> holdfast.v1.CheckResponse
+	75, // 107: holdfast.v1.Cluster.Cut:output_type -> holdfast.v1.CutResponse
+	78, // 108: holdfast.v1.Cluster.ReleaseMarks:output_type -> holdfast.v1.ReleaseMarksResponse
+	80, // 109: holdfast.v1.Cluster.ReplaceKeyspace:output_type -> holdfast.v1.ReplaceKeyspaceResponse
+	86, // [86:110] is the sub-list for method output_type
+	62, // [62:86] is the sub-list for method input_type
+	62, // [62:62] is the sub-list for extension type_name
+	62, // [62:62] is the sub-list for extension extendee
+	0,  // [0:62] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_cluster_proto_init() }
@@ -6173,7 +6342,7 @@ func file_holdfast_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_cluster_proto_rawDesc), len(file_holdfast_v1_cluster_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   72,
+			NumMessages:   74,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

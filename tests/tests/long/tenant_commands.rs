@@ -157,7 +157,8 @@ fn added_tenant_works_with_the_printed_flags_and_gets_no_data_by_accident() {
              --ca .cluster/certs/ca.crt --cert blue*/app/client.crt --key blue*/app/client.key")?;
         ensure!(who.contains("client of tenant blue"), "{who}");
 
-        let state = "cat blue*/*.*; ls; holdfast tenant list; holdfast keyspace list";
+        let state = r#"cat blue*/*.*; ls; holdfast keyspace list
+            holdfast tenant list -o json | sed 's/"usage":{[^}]*}//g'"#;
         let before = operator.ok(state)?;
         ensure!(operator.json(add)?["created"] == false);
         for (arguments, reason) in [

@@ -10,7 +10,7 @@
 //! during a restore. *Waits* are the reasons why moves of replicas and splits are delayed.
 //!
 //! Owns: when a range is available, which voters its margin counts, when a node is partitioned or
-//! down, and the text of the verdict and the findings.
+//! down, the text of the verdict and the findings, and how the load of a keyspace adds up.
 //! Must never know: sockets, clocks, how a status was obtained.
 //! Invariants:
 //! * A range is available only if it has a leader that can commit. A role alone proves nothing.
@@ -24,6 +24,7 @@ mod backups;
 mod findings;
 mod latencies;
 mod links;
+mod loads;
 mod margins;
 mod ranges;
 mod readiness;
@@ -41,6 +42,7 @@ pub use backups::describe_backups;
 pub use findings::{Finding, Kind};
 pub use holdfast_wire::v1::Availability;
 pub use latencies::slowness;
+pub use loads::{Load, Loads};
 pub use margins::RangeMargin;
 pub use ranges::{RangeHealth, can_commit, voters};
 pub use readiness::{DISK_HANGS, is_ready};

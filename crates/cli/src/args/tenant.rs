@@ -24,7 +24,7 @@ pub enum Tenant {
     /// Each option replaces the previous value, so repeat every --server-name that clients still
     /// dial. Connections whose certificate is no longer accepted are closed.
     Alter(Box<AlterTenant>),
-    /// List all tenants.
+    /// List all tenants, with their limits and current resource usage.
     List,
     /// Show the settings of a tenant, and the URLs for its clients.
     Show {

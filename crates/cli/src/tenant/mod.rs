@@ -14,6 +14,7 @@ mod flags;
 mod remove;
 mod report;
 mod storage;
+mod usage;
 pub mod warnings;
 
 use anyhow::{Context, Result};
@@ -47,7 +48,7 @@ pub async fn run(cli: &Cli, command: &Tenant) -> Result<Exit> {
     match command {
         Tenant::Add(arguments) => add::run(cli, cluster, arguments).await,
         Tenant::Alter(arguments) => alter(cli, cluster, arguments).await,
-        Tenant::List => report::list(cli, &cluster),
+        Tenant::List => report::list(cli, &cluster).await,
         Tenant::Show { name } => report::show(cli, &cluster, cluster.required(name)?),
         Tenant::Remove { name, keep_data, .. } => {
             remove::run(cli, &cluster, name, *keep_data).await

@@ -12,6 +12,7 @@ use holdfast_wire::v1::Tenant;
 use serde_json::{Value, json};
 
 use super::flags::urls;
+use super::usage::{self, Usage};
 use super::{ClusterState, warnings};
 use crate::args::{Cli, Output};
 use crate::cluster::print;
@@ -25,16 +26,24 @@ const CONNECTIONS_DEFAULT: u32 = 1_000;
 const CELLS: [&str; 5] = ["quota", "history", "watches", "connections", "expires"];
 
 /// Runs `holdfast tenant list`.
-pub fn list(cli: &Cli, cluster: &ClusterState) -> Result<Exit> {
-    let mut table = Table::of(&[&["tenant"][..], &CELLS, &["state", "server names"]].concat());
+pub async fn list(cli: &Cli, cluster: &ClusterState) -> Result<Exit> {
+    let usage = Usage::measure(cli, cluster).await?;
+    let heads = [&["tenant"][..], &CELLS, &["state", "server names"], &usage::CELLS];
+    let mut table = Table::of(&heads.concat());
     for tenant in &cluster.tenants {
         let mut row = vec![tenant.name.clone()];
         row.extend(cells(cluster, tenant));
         row.extend([state(cluster, tenant).into(), tenant.server_names.join(",")]);
+        row.extend(usage.cells(&tenant.name));
         table.row(row);
     }
     warn(cli, cluster, &cluster.tenants);
-    print(cli, &table, || cluster.tenants.iter().map(|tenant| document(cluster, tenant)).collect())
+    let with_usage = |tenant: &Tenant| {
+        let mut document = document(cluster, tenant);
+        document["usage"] = usage.document(&tenant.name);
+        document
+    };
+    print(cli, &table, || cluster.tenants.iter().map(with_usage).collect())
 }
 
 /// Runs `holdfast tenant show`.

@@ -4,6 +4,7 @@ import { h, s, show, table } from "./dom.js";
 import { consoleOf, onOverview } from "./data.js";
 import { brief, clock, count, micros, size, span } from "./format.js";
 import { latencies } from "./latencies.js";
+import { usage } from "./usage.js";
 
 /** Seconds that the lines show. */
 const SECONDS = 120;
@@ -252,6 +253,7 @@ function page(overview) {
     latencies(overview),
     h("h2", null, "Keyspaces"),
     keyspaceTable(overview),
+    usage(overview),
     tenants(overview),
     h("h2", null, "Backups"),
     backups(overview),

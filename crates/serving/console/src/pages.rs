@@ -32,7 +32,7 @@ macro_rules! files {
 }
 
 /// Name, content type and content of every file.
-const FILES: [(&str, &str, &str); 17] = files! {
+const FILES: [(&str, &str, &str); 18] = files! {
     "index.html": HTML,
     "console.css": STYLE,
     "icon.svg": IMAGE,
@@ -43,6 +43,7 @@ const FILES: [(&str, &str, &str); 17] = files! {
     "rest.js": SCRIPT,
     "overview.js": SCRIPT,
     "latencies.js": SCRIPT,
+    "usage.js": SCRIPT,
     "ring.js": SCRIPT,
     "ranges.js": SCRIPT,
     "keys.js": SCRIPT,

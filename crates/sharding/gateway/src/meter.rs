@@ -10,11 +10,12 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use holdfast_env::Clock;
-use holdfast_wire::v1::KeyspaceActivity;
+use holdfast_runtime::account::Accounts;
+use holdfast_wire::v1::{KeyspaceActivity, KeyspaceUsage, NodeUsage};
 use tonic::Code;
 
 use crate::auth::Identity;
-use crate::monitoring::{Activities, Attribution};
+use crate::monitoring::{self, Activities, Attribution};
 use crate::parts::GatewayParts;
 use crate::permissions::Authorizer;
 use crate::types::{ApiError, CallContext};
@@ -29,6 +30,7 @@ pub(crate) struct Meter {
     map: Arc<MapCache>,
     /// Knows the number of open watches of each keyspace.
     watches: WatchBudget,
+    accounts: Accounts,
     clock: Arc<dyn Clock>,
 }
 
@@ -59,6 +61,7 @@ impl Meter {
             authorizer,
             map: parts.map.clone(),
             watches: parts.watch_budget.clone(),
+            accounts: parts.accounts.clone(),
             clock: parts.clock.clone(),
         }
     }
@@ -120,6 +123,22 @@ impl Meter {
             })
         });
         used.collect()
+    }
+
+    /// Returns a sample of the resources that the keyspaces use.
+    pub(crate) fn usage(&self) -> NodeUsage {
+        let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+        let all = monitoring::usage(&self.accounts, &self.map.load());
+        let keyspaces = all.into_iter().map(|(keyspace, usage)| KeyspaceUsage {
+            keyspace,
+            cpu_us: micros(usage.cpu),
+            memory_bytes: usage.memory_bytes,
+            retained_bytes: usage.retained_bytes,
+            cpu_wait_us: micros(usage.cpu_wait),
+            memory_wait_us: micros(usage.memory_wait),
+            rate_wait_us: micros(usage.rate_wait),
+        });
+        NodeUsage { monotonic_us: micros(self.clock.monotonic()), keyspaces: keyspaces.collect() }
     }
 }
 

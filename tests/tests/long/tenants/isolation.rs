@@ -88,7 +88,11 @@ fn try_credentials(is_complete: bool) {
         let token = bravo.enable_users().await?;
         let state = async || {
             let [users, tenants] = ["auth list", "tenant list"].map(|line| fleet.cli.json(line));
-            anyhow::Ok((alpha.revision().await?, bravo.revision().await?, users?, tenants?))
+            let mut tenants = tenants?;
+            for tenant in tenants.as_array_mut().into_iter().flatten() {
+                tenant["usage"].take();
+            }
+            anyhow::Ok((alpha.revision().await?, bravo.revision().await?, users?, tenants))
         };
         let node = cluster.node(1);
         let mut ports = vec![&node.client, &node.http, &node.peer];

@@ -5,6 +5,7 @@ mod isolation;
 mod limits;
 mod maintenance;
 mod owners;
+mod usage;
 
 use anyhow::Result;
 use holdfast_tests::trials::come_and_go;

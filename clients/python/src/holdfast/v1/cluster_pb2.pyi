@@ -732,20 +732,48 @@ class HotKeysRequest(_message.Message):
     def __init__(self, history: bool = ...) -> None: ...
 
 class HotKeysResponse(_message.Message):
-    __slots__ = ("node_id", "keys", "ranges", "withheld_keyspaces", "minutes", "keyspaces")
+    __slots__ = ("node_id", "keys", "ranges", "withheld_keyspaces", "minutes", "keyspaces", "usage")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     RANGES_FIELD_NUMBER: _ClassVar[int]
     WITHHELD_KEYSPACES_FIELD_NUMBER: _ClassVar[int]
     MINUTES_FIELD_NUMBER: _ClassVar[int]
     KEYSPACES_FIELD_NUMBER: _ClassVar[int]
+    USAGE_FIELD_NUMBER: _ClassVar[int]
     node_id: int
     keys: _containers.RepeatedCompositeFieldContainer[HotKey]
     ranges: _containers.RepeatedCompositeFieldContainer[RangeCalls]
     withheld_keyspaces: _containers.RepeatedScalarFieldContainer[str]
     minutes: _containers.RepeatedCompositeFieldContainer[CallMinute]
     keyspaces: _containers.RepeatedCompositeFieldContainer[KeyspaceActivity]
-    def __init__(self, node_id: _Optional[int] = ..., keys: _Optional[_Iterable[_Union[HotKey, _Mapping]]] = ..., ranges: _Optional[_Iterable[_Union[RangeCalls, _Mapping]]] = ..., withheld_keyspaces: _Optional[_Iterable[str]] = ..., minutes: _Optional[_Iterable[_Union[CallMinute, _Mapping]]] = ..., keyspaces: _Optional[_Iterable[_Union[KeyspaceActivity, _Mapping]]] = ...) -> None: ...
+    usage: NodeUsage
+    def __init__(self, node_id: _Optional[int] = ..., keys: _Optional[_Iterable[_Union[HotKey, _Mapping]]] = ..., ranges: _Optional[_Iterable[_Union[RangeCalls, _Mapping]]] = ..., withheld_keyspaces: _Optional[_Iterable[str]] = ..., minutes: _Optional[_Iterable[_Union[CallMinute, _Mapping]]] = ..., keyspaces: _Optional[_Iterable[_Union[KeyspaceActivity, _Mapping]]] = ..., usage: _Optional[_Union[NodeUsage, _Mapping]] = ...) -> None: ...
+
+class NodeUsage(_message.Message):
+    __slots__ = ("monotonic_us", "keyspaces")
+    MONOTONIC_US_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACES_FIELD_NUMBER: _ClassVar[int]
+    monotonic_us: int
+    keyspaces: _containers.RepeatedCompositeFieldContainer[KeyspaceUsage]
+    def __init__(self, monotonic_us: _Optional[int] = ..., keyspaces: _Optional[_Iterable[_Union[KeyspaceUsage, _Mapping]]] = ...) -> None: ...
+
+class KeyspaceUsage(_message.Message):
+    __slots__ = ("keyspace", "cpu_us", "memory_bytes", "retained_bytes", "cpu_wait_us", "memory_wait_us", "rate_wait_us")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    CPU_US_FIELD_NUMBER: _ClassVar[int]
+    MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
+    RETAINED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    CPU_WAIT_US_FIELD_NUMBER: _ClassVar[int]
+    MEMORY_WAIT_US_FIELD_NUMBER: _ClassVar[int]
+    RATE_WAIT_US_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    cpu_us: int
+    memory_bytes: int
+    retained_bytes: int
+    cpu_wait_us: int
+    memory_wait_us: int
+    rate_wait_us: int
+    def __init__(self, keyspace: _Optional[str] = ..., cpu_us: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., retained_bytes: _Optional[int] = ..., cpu_wait_us: _Optional[int] = ..., memory_wait_us: _Optional[int] = ..., rate_wait_us: _Optional[int] = ...) -> None: ...
 
 class KeyspaceActivity(_message.Message):
     __slots__ = ("keyspace", "reads", "writes", "watches")

@@ -3612,6 +3612,44 @@ pub struct HotKeysResponse {
     /// The keyspaces that clients have used through this node. These are exact counts, not estimates.
     #[prost(message, repeated, tag = "6")]
     pub keyspaces: ::prost::alloc::vec::Vec<KeyspaceActivity>,
+    /// The resources that keyspaces use on this node. Absent before version 0.4.0.
+    #[prost(message, optional, tag = "7")]
+    pub usage: ::core::option::Option<NodeUsage>,
+}
+/// A sample of the resource usage on one node. Subtract two samples to get rates.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeUsage {
+    /// The time of the sample on the node's monotonic clock.
+    #[prost(uint64, tag = "1")]
+    pub monotonic_us: u64,
+    /// A keyspace that has used nothing on this node may be absent.
+    #[prost(message, repeated, tag = "2")]
+    pub keyspaces: ::prost::alloc::vec::Vec<KeyspaceUsage>,
+}
+/// The resources that one keyspace uses on one node. Times are totals since the node started.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyspaceUsage {
+    /// Empty for work that belongs to no keyspace, such as TLS handshakes.
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// The CPU time on the threads that serve requests and replicas.
+    #[prost(uint64, tag = "2")]
+    pub cpu_us: u64,
+    /// The memory that requests, responses and watch events hold now.
+    #[prost(uint64, tag = "3")]
+    pub memory_bytes: u64,
+    /// The data and history that the replicas on this node retain.
+    #[prost(uint64, tag = "4")]
+    pub retained_bytes: u64,
+    /// The time during which any work of the keyspace waited for CPU time.
+    #[prost(uint64, tag = "5")]
+    pub cpu_wait_us: u64,
+    /// The same for memory.
+    #[prost(uint64, tag = "6")]
+    pub memory_wait_us: u64,
+    /// The same for its rate limit.
+    #[prost(uint64, tag = "7")]
+    pub rate_wait_us: u64,
 }
 /// The requests that clients have sent to one node for one keyspace, since the node started.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

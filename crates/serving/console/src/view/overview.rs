@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use holdfast_health::Loads;
 use holdfast_model::limits::RANGE_BYTES_DEFAULT;
 use holdfast_model::{History, KeyspaceDescriptor, KeyspaceKind, NodeDescriptor};
 use holdfast_runtime::tls::TenantUsage;
@@ -28,6 +29,8 @@ pub(crate) struct Overview<'a> {
     health: Health<'a>,
     /// Absent until two samples were taken.
     traffic: Option<&'a Traffic>,
+    /// The resources that the keyspaces use; absent until two samples were taken.
+    loads: Option<&'a Loads>,
     /// Ranges that are to get or lose replicas.
     moves: usize,
     /// Splits that are requested or in progress.
@@ -150,6 +153,7 @@ impl<'a> Overview<'a> {
             write: may_write,
             health: Health::of(&snapshot.assessment),
             traffic: snapshot.traffic.as_ref(),
+            loads: snapshot.traffic.as_ref().map(|traffic| &traffic.loads),
             moves: moves.map_or(0, |moves| moves.moves.len()),
             splits: moves.map_or(0, |moves| moves.splits.len()),
             nodes: map.nodes.values().map(node).collect(),

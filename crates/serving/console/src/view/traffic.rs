@@ -1,14 +1,15 @@
-//! Computes the request rates and latency percentiles that the console shows, from the differences
-//! between recent samples of all nodes' counters.
+//! Computes the request rates, latency percentiles and resource usage that the console shows, from
+//! the differences between recent samples of all nodes' counters.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use holdfast_health::Loads;
 use holdfast_model::NodeId;
-use holdfast_wire::v1::{KeyspaceActivity, NodeFigures};
+use holdfast_wire::v1::{KeyspaceActivity, NodeFigures, NodeUsage};
 use serde::Serialize;
 
-use super::nodes::NodeReports;
+use super::nodes::{NodeReport, NodeReports};
 
 /// Rates are means over this time.
 const WINDOW: Duration = Duration::from_secs(10);
@@ -25,6 +26,8 @@ struct Sample {
     at: Duration,
     nodes: BTreeMap<NodeId, NodeFigures>,
     keyspaces: BTreeMap<NodeId, BTreeMap<String, KeyspaceActivity>>,
+    /// `None` for a node that did not respond, or runs an older version.
+    usage: BTreeMap<NodeId, Option<NodeUsage>>,
 }
 
 /// The samples of the last seconds, the oldest first.
@@ -46,6 +49,9 @@ pub(crate) struct Traffic {
     /// The keyspaces that clients have used.
     #[serde(skip)]
     pub keyspaces: BTreeMap<String, KeyspaceTraffic>,
+    /// The resources that the keyspaces use.
+    #[serde(skip)]
+    pub loads: Loads,
 }
 
 /// Requests on keys of one keyspace, and its watches.
@@ -67,10 +73,12 @@ impl Samples {
             let used = report.calls.as_ref()?.keyspaces.iter();
             Some((*id, used.map(|one| (one.keyspace.clone(), one.clone())).collect()))
         });
+        let usage = |report: &NodeReport| report.calls.as_ref()?.usage.clone();
         self.0.push_back(Sample {
             at: now,
             nodes: figures.collect(),
             keyspaces: keyspaces.collect(),
+            usage: reports.iter().map(|(id, report)| (*id, usage(report))).collect(),
         });
         let is_old = |sample: &Sample| now.saturating_sub(sample.at) > WINDOW;
         // One sample stays that is as old as the window, or older.
@@ -106,7 +114,16 @@ impl Samples {
             p999_us: quantile(&both, 0.999),
             nodes,
             keyspaces: by_keyspace(first, last, per_second),
+            loads: self.loads(last),
         })
+    }
+
+    /// Returns the loads between each node's oldest sample and `last`.
+    fn loads(&self, last: &Sample) -> Loads {
+        Loads::of(last.usage.iter().map(|(node, now)| {
+            let before = self.0.iter().find_map(|sample| sample.usage.get(node)?.as_ref());
+            (*node, before.zip(now.as_ref()).map(Into::into))
+        }))
     }
 }
 
@@ -173,7 +190,6 @@ fn quantile(counts: &[u64], q: f64) -> Option<u64> {
 mod tests {
     use holdfast_wire::v1::StatusResponse;
 
-    use super::super::nodes::NodeReport;
     use super::*;
 
     fn reports(nodes: &[(u64, u64, u64)]) -> NodeReports {

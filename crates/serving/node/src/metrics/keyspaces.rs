@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use holdfast_gateway::monitoring::Distribution;
+use holdfast_gateway::monitoring::{self, Distribution};
 use holdfast_model::ClusterMap;
 use prometheus_client::encoding::NoLabelSet;
 use prometheus_client::metrics::MetricType;
@@ -61,12 +61,8 @@ fn requests(
 }
 
 fn usage(sources: &MetricSources, map: &ClusterMap, page: &mut MetricsWriter<'_>) -> EncodeResult {
-    let mut accounts = sources.accounts.list();
-    // An idle connection can keep the account of a dropped keyspace.
-    accounts.retain(|account| map.keyspaces.contains_key(account.keyspace()));
-    accounts.push(sources.accounts.unassigned().clone());
-    let all: Vec<_> =
-        accounts.iter().map(|one| (("keyspace", one.keyspace()), one.usage())).collect();
+    let all = monitoring::usage(&sources.accounts, map);
+    let all: Vec<_> = all.iter().map(|(name, usage)| (("keyspace", &**name), usage)).collect();
     let cpu = all.iter().map(|(label, usage)| ([*label], usage.cpu.as_secs_f64()));
     page.counters("keyspace_cpu_seconds", "CPU time of the keyspace on the reactors", cpu)?;
     let memory = all.iter().map(|(label, usage)| ([*label], usage.memory_bytes));

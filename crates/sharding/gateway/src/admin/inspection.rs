@@ -203,6 +203,7 @@ impl AdminService {
             withheld_keyspaces: withheld.into_iter().collect(),
             minutes,
             keyspaces: self.meter.report(),
+            usage: Some(self.meter.usage()),
         }
     }
 

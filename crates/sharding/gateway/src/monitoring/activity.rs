@@ -6,7 +6,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use holdfast_model::KeyspaceId;
+use holdfast_model::{ClusterMap, KeyspaceId};
+use holdfast_runtime::account::{Accounts, Usage};
 use holdfast_wire::names::{METHODS, Method};
 
 use super::{Histogram, REQUEST_BOUNDS};
@@ -86,6 +87,16 @@ pub struct MethodCounts {
     pub handled: [AtomicU64; CODES],
     /// The latency of those.
     pub latency: Histogram,
+}
+
+/// Returns the resource usage of the keyspaces of `map` on this node, by name. The empty name has
+/// the work that belongs to no keyspace.
+pub fn usage(accounts: &Accounts, map: &ClusterMap) -> Vec<(String, Usage)> {
+    let mut listed = accounts.list();
+    // An idle connection can keep the account of a dropped keyspace.
+    listed.retain(|account| map.keyspaces.contains_key(account.keyspace()));
+    listed.push(accounts.unassigned().clone());
+    listed.iter().map(|account| (account.keyspace().to_owned(), account.usage())).collect()
 }
 
 impl Activities {

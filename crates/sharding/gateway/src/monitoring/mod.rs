@@ -13,7 +13,7 @@ mod activity;
 mod figures;
 mod histogram;
 
-pub use activity::{Activities, Activity, Attribution, CODES, MethodCounts, RequestCounts};
+pub use activity::{Activities, Activity, Attribution, CODES, MethodCounts, RequestCounts, usage};
 pub use figures::{DiskFigures, HostFigures, LinkFigures, MemberFigures};
 pub use histogram::{Distribution, Histogram, REQUEST_BOUNDS};
 pub use holdfast_replica::LogTraffic;
