@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use holdfast_journal::Journal;
+use holdfast_runtime::account::{Account, Charge, MemoryPool};
 use tokio::sync::{Mutex, MutexGuard};
 
 use crate::options::ENTRY_BYTES_MAX;
@@ -70,7 +71,16 @@ impl Admission {
         let bytes_max = self.bytes_max.saturating_mul(factor);
         let fits = |used: u64| (used == 0 || used + bytes <= bytes_max).then_some(used + bytes);
         let taken = self.used.fetch_update(Ordering::AcqRel, Ordering::Acquire, fits);
-        taken.ok().map(|_| Permit { admission: self.clone(), bytes })
+        taken.ok().map(|_| Permit { admission: self.clone(), bytes, _share: None })
+    }
+
+    /// Like [`Self::try_acquire`], for the budget of the node. The limit of a client's command is
+    /// the share of its keyspace, so that a busy keyspace leaves some of the budget to the others.
+    pub(crate) fn try_acquire_share(self: &Arc<Self>, bytes: u64) -> Option<Permit> {
+        let Some(account) = Account::current() else { return self.try_acquire(bytes) };
+        let share = account.charge(MemoryPool::Proposals).try_reserve(bytes as usize)?;
+        self.used.fetch_add(bytes, Ordering::AcqRel);
+        Some(Permit { admission: self.clone(), bytes, _share: Some(share) })
     }
 
     /// Waits until the caller may work through its backlog, such as expired keys. The ranges of a
@@ -158,6 +168,7 @@ pub(crate) fn journal_reserve(journal: &Journal, is_system: bool) -> u64 {
 pub struct Permit {
     admission: Arc<Admission>,
     bytes: u64,
+    _share: Option<Charge>,
 }
 
 impl Drop for Permit {
@@ -187,6 +198,20 @@ mod tests {
     use holdfast_journal::{Entry, GroupId, JournalOptions, LogPosition, Step};
 
     use super::*;
+
+    #[tokio::test]
+    async fn busy_keyspaces_leave_some_of_the_budget_to_a_quiet_one() {
+        use holdfast_runtime::account::{Accounts, MemoryLimits};
+        let accounts = Accounts::new(MemoryLimits::uniform(1 << 20));
+        let node = Admission::new("node", 1 << 20);
+        let fill = |keyspace| {
+            let all = || std::iter::from_fn(|| node.try_acquire_share(1 << 10)).collect::<Vec<_>>();
+            accounts.of(keyspace).schedule(Box::pin(async move { all() }))
+        };
+        let permits = [fill("a").await, fill("b").await, fill("c").await, fill("quiet").await];
+        assert!(permits[0].len() > 768 && permits[3].len() >= 32);
+        assert!(node.used_bytes() <= 1 << 20);
+    }
 
     #[test]
     fn entries_of_leaders_leave_room_for_the_first_ones_of_new_leaders() {

@@ -346,7 +346,7 @@ impl Proposer {
             self.range_budget.try_acquire_scaled(bytes, self.reader.range_config()?.budget_factor())
         });
         let range = range.ok_or_else(|| overloaded(self.range_budget.name()))?;
-        let node = self.node_budget.try_acquire(bytes);
+        let node = self.node_budget.try_acquire_share(bytes);
         let node = node.ok_or_else(|| overloaded(self.node_budget.name()))?;
         Ok([range, node])
     }

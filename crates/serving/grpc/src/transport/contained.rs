@@ -17,6 +17,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either};
 use holdfast_gateway::api::{ApiError, HeldReservation};
 use holdfast_gateway::{Outcome, RequestStart, TimedRequest};
+use holdfast_runtime::account::poll_checkpoint;
 use holdfast_runtime::request::{Contained, Panicked, RequestId, contained};
 use http::{HeaderMap, Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
@@ -154,6 +155,7 @@ impl Body for ResponseBody {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let request = self.request;
         let Some(body) = &mut self.body else { return Poll::Ready(None) };
+        ready!(poll_checkpoint(context));
         match contained(request, || Pin::new(body).poll_frame(context)) {
             Ok(polled) => {
                 // The trailers of a success have only the code.

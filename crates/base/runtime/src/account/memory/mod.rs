@@ -39,7 +39,7 @@ pub(super) use request::assign_request;
 pub use request::{RequestMemory, ResponseFlow, SMALL_RESPONSE_BYTES_MAX, StreamGate, WithMemory};
 
 /// The number of [`MemoryPool`]s.
-const POOLS: usize = 5;
+const POOLS: usize = 6;
 
 /// A part of the node's memory that has its own limit. They are separate so that a request never
 /// waits for a pool in which it holds memory, and unread streams do not delay other responses.
@@ -55,6 +55,8 @@ pub enum MemoryPool {
     Streams,
     /// The working memory of responses that are assembled from several reads.
     Assembly,
+    /// Writes that are being replicated by the leaders on this node. The excess is refused.
+    Proposals,
 }
 
 /// The sizes of the pools.
@@ -200,6 +202,14 @@ impl Charge {
         Ok(())
     }
 
+    /// Holds `bytes` if [`Self::reserve`] would not have to wait.
+    pub fn try_reserve(mut self, bytes: usize) -> Option<Self> {
+        self.is_within_shares().then(|| {
+            self.resize(bytes);
+            self
+        })
+    }
+
     /// Releases what it holds, waits until its keyspace and its connection are within their shares,
     /// and then holds `bytes`. Cancel safe.
     pub async fn reserve(mut self, bytes: usize) -> Self {
@@ -246,7 +256,7 @@ impl Holdings {
 impl Pools {
     pub(super) fn new(limits: MemoryLimits) -> Self {
         let MemoryLimits { requests_bytes, watches_bytes, responses_bytes: others } = limits;
-        let sizes = [requests_bytes, watches_bytes, others, others, others];
+        let sizes = [requests_bytes, watches_bytes, others, others, others, others];
         Self(sizes.map(|bytes_max| Pool { bytes_max, ..Pool::default() }))
     }
 }
@@ -331,7 +341,7 @@ impl Holder {
     fn connection_share(&self, headroom: usize) -> usize {
         match self.pool {
             MemoryPool::Requests | MemoryPool::Watches => headroom.saturating_mul(8),
-            MemoryPool::Assembly => headroom,
+            MemoryPool::Assembly | MemoryPool::Proposals => headroom,
             MemoryPool::Responses | MemoryPool::Streams => headroom / 4,
         }
     }
