@@ -1060,6 +1060,7 @@ type KeyspaceLimits struct {
 	TransactionOperations *uint64                `protobuf:"varint,4,opt,name=transaction_operations,json=transactionOperations,proto3,oneof" json:"transaction_operations,omitempty"`
 	DeletedKeys           *uint64                `protobuf:"varint,5,opt,name=deleted_keys,json=deletedKeys,proto3,oneof" json:"deleted_keys,omitempty"`
 	Watches               *uint64                `protobuf:"varint,6,opt,name=watches,proto3,oneof" json:"watches,omitempty"`
+	RetainedBytes         *uint64                `protobuf:"varint,7,opt,name=retained_bytes,json=retainedBytes,proto3,oneof" json:"retained_bytes,omitempty"`
 	unknownFields         protoimpl.UnknownFields
 	sizeCache             protoimpl.SizeCache
 }
@@ -1132,6 +1133,13 @@ func (x *KeyspaceLimits) GetDeletedKeys() uint64 {
 func (x *KeyspaceLimits) GetWatches() uint64 {
 	if x != nil && x.Watches != nil {
 		return *x.Watches
+	}
+	return 0
+}
+
+func (x *KeyspaceLimits) GetRetainedBytes() uint64 {
+	if x != nil && x.RetainedBytes != nil {
+		return *x.RetainedBytes
 	}
 	return 0
 }
@@ -5626,21 +5634,23 @@ const file_holdfast_v1_cluster_proto_rawDesc = "" +
 	"\vrange_bytes\x18\x0e \x01(\x04R\n" +
 	"rangeBytes\x12)\n" +
 	"\x10ranges_requested\x18\x0f \x01(\rR\x0frangesRequested\x12\x14\n" +
-	"\x05owner\x18\x10 \x01(\tR\x05owner\"\x84\x03\n" +
+	"\x05owner\x18\x10 \x01(\tR\x05owner\"\xc3\x03\n" +
 	"\x0eKeyspaceLimits\x12\x17\n" +
 	"\x04keys\x18\x01 \x01(\x04H\x00R\x04keys\x88\x01\x01\x127\n" +
 	"\x15operations_per_second\x18\x02 \x01(\x04H\x01R\x13operationsPerSecond\x88\x01\x01\x12-\n" +
 	"\x10bytes_per_second\x18\x03 \x01(\x04H\x02R\x0ebytesPerSecond\x88\x01\x01\x12:\n" +
 	"\x16transaction_operations\x18\x04 \x01(\x04H\x03R\x15transactionOperations\x88\x01\x01\x12&\n" +
 	"\fdeleted_keys\x18\x05 \x01(\x04H\x04R\vdeletedKeys\x88\x01\x01\x12\x1d\n" +
-	"\awatches\x18\x06 \x01(\x04H\x05R\awatches\x88\x01\x01B\a\n" +
+	"\awatches\x18\x06 \x01(\x04H\x05R\awatches\x88\x01\x01\x12*\n" +
+	"\x0eretained_bytes\x18\a \x01(\x04H\x06R\rretainedBytes\x88\x01\x01B\a\n" +
 	"\x05_keysB\x18\n" +
 	"\x16_operations_per_secondB\x13\n" +
 	"\x11_bytes_per_secondB\x19\n" +
 	"\x17_transaction_operationsB\x0f\n" +
 	"\r_deleted_keysB\n" +
 	"\n" +
-	"\b_watches\".\n" +
+	"\b_watchesB\x11\n" +
+	"\x0f_retained_bytes\".\n" +
 	"\n" +
 	"MapRequest\x12 \n" +
 	"\vdifferences\x18\x01 \x01(\bR\vdifferences\"\xe2\x02\n" +

@@ -184,20 +184,22 @@ class Keyspace(_message.Message):
     def __init__(self, id: _Optional[int] = ..., name: _Optional[str] = ..., ranges: _Optional[int] = ..., replication_factor: _Optional[int] = ..., history: _Optional[_Union[History, _Mapping]] = ..., compaction: _Optional[_Union[Compaction, str]] = ..., kind: _Optional[_Union[KeyspaceKind, str]] = ..., quota_bytes: _Optional[int] = ..., limits: _Optional[_Union[KeyspaceLimits, _Mapping]] = ..., replication_factor_requested: _Optional[int] = ..., suspended: bool = ..., original_name: _Optional[str] = ..., splits: _Optional[_Union[Splits, str]] = ..., range_bytes: _Optional[int] = ..., ranges_requested: _Optional[int] = ..., owner: _Optional[str] = ...) -> None: ...
 
 class KeyspaceLimits(_message.Message):
-    __slots__ = ("keys", "operations_per_second", "bytes_per_second", "transaction_operations", "deleted_keys", "watches")
+    __slots__ = ("keys", "operations_per_second", "bytes_per_second", "transaction_operations", "deleted_keys", "watches", "retained_bytes")
     KEYS_FIELD_NUMBER: _ClassVar[int]
     OPERATIONS_PER_SECOND_FIELD_NUMBER: _ClassVar[int]
     BYTES_PER_SECOND_FIELD_NUMBER: _ClassVar[int]
     TRANSACTION_OPERATIONS_FIELD_NUMBER: _ClassVar[int]
     DELETED_KEYS_FIELD_NUMBER: _ClassVar[int]
     WATCHES_FIELD_NUMBER: _ClassVar[int]
+    RETAINED_BYTES_FIELD_NUMBER: _ClassVar[int]
     keys: int
     operations_per_second: int
     bytes_per_second: int
     transaction_operations: int
     deleted_keys: int
     watches: int
-    def __init__(self, keys: _Optional[int] = ..., operations_per_second: _Optional[int] = ..., bytes_per_second: _Optional[int] = ..., transaction_operations: _Optional[int] = ..., deleted_keys: _Optional[int] = ..., watches: _Optional[int] = ...) -> None: ...
+    retained_bytes: int
+    def __init__(self, keys: _Optional[int] = ..., operations_per_second: _Optional[int] = ..., bytes_per_second: _Optional[int] = ..., transaction_operations: _Optional[int] = ..., deleted_keys: _Optional[int] = ..., watches: _Optional[int] = ..., retained_bytes: _Optional[int] = ...) -> None: ...
 
 class MapRequest(_message.Message):
     __slots__ = ("differences",)
