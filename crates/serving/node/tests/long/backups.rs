@@ -139,7 +139,7 @@ async fn page(
     who: &CallContext,
     request: BackupReadRequest,
 ) -> Result<v1::BackupReadResponse, ApiError> {
-    Ok(node.node.gateway().backup_read(who, request).await?.page)
+    node.node.gateway().backup_read(who, request).await
 }
 
 /// Reads one record per page over gRPC, each page from the next node. Returns the keys with their
