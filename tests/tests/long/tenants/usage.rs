@@ -37,6 +37,7 @@ fn busy_tenant_stands_out_until_it_is_removed() {
             let list = fleet.cli.json("tenant list")?;
             ensure!(cpu(&list[0]["usage"]) > 2 * cpu(&list[1]["usage"]), "{list}");
             ensure!(list[0]["usage"]["missing_nodes"] == json!([]), "{list}");
+            ensure!(list[0]["usage"]["retained_bytes"].as_u64() > Some(0), "{list}");
             let shown = &loads().await?["keyspaces"];
             ensure!(cpu(&shown["busy"]) > 2 * cpu(&shown["quiet"]), "{shown}");
             Ok(())
