@@ -5,11 +5,12 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use h2::RecvStream;
 use h2::client::{ResponseFuture, SendRequest};
-use holdfast_tests::{Node, Options, scenario};
+use holdfast_tests::{Node, Options, PATIENCE, scenario};
 use holdfast_wire::etcd::etcdserverpb as pb;
 use holdfast_wire::v1;
 use prost::Message;
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use crate::support::etcd::{self, kv, one, put};
 
@@ -38,7 +39,8 @@ impl Connection {
         std::future::poll_fn(|context| self.0.poll_ready(context)).await?;
         let (response, mut body) = self.0.send_request(head.body(())?, false)?;
         let length = (message.encoded_len() as u32).to_be_bytes();
-        body.send_data([&[0][..], &length, &message.encode_to_vec()].concat().into(), true)?;
+        // This fails if the node has refused the stream already, which the response shows.
+        let _ = body.send_data([&[0][..], &length, &message.encode_to_vec()].concat().into(), true);
         Ok(response)
     }
 }
@@ -46,7 +48,7 @@ impl Connection {
 /// Reads at least `bytes` of a response.
 async fn read(body: &mut RecvStream, mut bytes: usize) -> Result<()> {
     while bytes > 0 {
-        let data = body.data().await.context("the response has ended")??;
+        let data = timeout(PATIENCE, body.data()).await?.context("the response has ended")??;
         body.flow_control().release_capacity(data.len())?;
         bytes = bytes.saturating_sub(data.len());
     }
@@ -55,7 +57,7 @@ async fn read(body: &mut RecvStream, mut bytes: usize) -> Result<()> {
 
 /// Returns the body of a response, after at least `bytes` of it were read.
 async fn received(response: ResponseFuture, bytes: usize) -> Result<RecvStream> {
-    let (head, mut body) = response.await?.into_parts();
+    let (head, mut body) = timeout(PATIENCE, response).await??.into_parts();
     if let Some(status) = tonic::Status::from_header_map(&head.headers) {
         bail!("{:?}: {}", status.code(), status.message());
     }
@@ -104,9 +106,11 @@ async fn flood(node: &Node, path: &str, request: &impl Message, count: usize) ->
 fn concurrent_reads_of_a_long_value_stay_within_the_budget() {
     let options = Options::nodes(3).slow_elections().set("admission.node_bytes_max=64MiB");
     scenario(options, async |cluster| {
-        let leader = cluster.leader_of(&cluster.client().await?, "long").await?.0;
+        let (client, value) = (cluster.client().await?, "x".repeat(1_000_000));
+        client.put("long", value.clone()).await?;
+        let leader = cluster.leader_of(&client, "long").await?.0;
         let (leader, follower) = (cluster.node(leader), cluster.node(leader % 3 + 1));
-        kv(&leader.client).await?.put(put("long", &"x".repeat(1_000_000))).await?;
+        kv(&leader.client).await?.put(put("long", &value)).await?;
         flood(leader, RANGE, &one("long"), 1_500).await.context("local reads")?;
         // Only the leader serves a lease read.
         let read = Some(v1::ReadOptions { level: v1::ReadLevel::Lease.into(), ..<_>::default() });
@@ -134,11 +138,14 @@ fn events_for_unread_watches_stay_within_the_budget_and_delay_no_others_for_long
             }
         }
         let mut unread = try_join_all(watches.into_iter().map(|one| received(one, 1))).await?;
-        let mut kv = kv(&node.client).await?;
+        let (client, mut kv) = (cluster.client().await?, kv(&node.client).await?);
+        let value = "x".repeat(EVENT_BYTES);
         // The last connections read, and their streams are idle between the events.
         let mut reading = unread.split_off(unread.len() - 500);
         for _ in 0..2 {
-            kv.put(put("k", &"x".repeat(EVENT_BYTES))).await?;
+            // The two APIs use different keyspaces.
+            client.put("k", value.clone()).await?;
+            kv.put(put("k", &value)).await?;
             try_join_all(reading.iter_mut().map(|body| read(body, EVENT_BYTES))).await?;
         }
         check_growth(node, before_mib, 128)
