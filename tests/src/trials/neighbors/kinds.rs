@@ -174,7 +174,8 @@ pub(super) const KINDS: &[Kind] = &[
     kind(Etcd, "get", &[|i| etcd!("KV/Range", RangeRequest { key: i.key().into() })]),
     kind(Etcd, "put", &[|i| etcd!("KV/Put", PutRequest { key: i.key().into(), value: i.value() })]),
     kind(Etcd, "list", &[|_| grpc("/etcdserverpb.KV/Range", [etcd_all()])]),
-    kind(Etcd, "sorted-list", &[|_| grpc("/etcdserverpb.KV/RangeStream", [pb::RangeRequest {
+    kind(Etcd, "list-stream", &[|_| grpc("/etcdserverpb.KV/RangeStream", [etcd_all()])]),
+    kind(Etcd, "sorted-list", &[|_| grpc("/etcdserverpb.KV/Range", [pb::RangeRequest {
         sort_order: pb::range_request::SortOrder::Descend.into(),
         sort_target: pb::range_request::SortTarget::Value.into(),
         ..etcd_all()
@@ -268,11 +269,12 @@ impl Kind {
     }
 
     /// Whether a tenant, or else a native keyspace, can send this kind. A tenant has no native
-    /// locks, and is not a user of the cluster.
+    /// locks, is not a user of the cluster, and cannot connect to the HTTP port.
     pub fn suits(&self, is_tenant: bool) -> bool {
         match self.api {
             Etcd | Json => is_tenant,
-            Grpc | Rest => !is_tenant || !matches!(self.name, "lock" | "login"),
+            Rest => !is_tenant,
+            Grpc => !is_tenant || !matches!(self.name, "lock" | "login"),
         }
     }
 }

@@ -21,7 +21,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::{Args, value_parser};
 use holdfast_runtime::Reactors;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Resource, Rlimit, getrlimit, setpriority_process, setrlimit};
 use tokio::time::{Instant, sleep};
 
 use super::counter;
@@ -42,16 +42,18 @@ const NODES: usize = 3;
 const P99_RATIO_MAX: f64 = 3.0;
 const P99_FLOOR_MS: f64 = 50.0;
 const P99_RATIO_TARGET: f64 = 2.0;
-/// The settings that add up to a node's memory budget, in MiB.
-const BUDGETS_MIB: [(&str, u64); 6] = [
-    ("engine.cache_bytes", 32),
-    ("engine.index_bytes", 16),
-    ("engine.memtable_budget_bytes", 32),
-    ("journal.cache_bytes", 16),
-    ("admission.node_bytes_max", 64),
-    ("admission.watch_bytes_max", 128),
+/// The terms of a node's memory budget, as in `docs/reference/limits.md`: a setting, its value in
+/// MiB, and the number of pools of that size.
+const BUDGETS: [(&str, u64, u64); 6] = [
+    ("engine.cache_bytes", 32, 1),
+    ("engine.index_bytes", 16, 1),
+    ("engine.memtable_budget_bytes", 32, 1),
+    ("journal.cache_bytes", 16, 1),
+    ("admission.node_bytes_max", 32, 5),
+    ("admission.watch_bytes_max", 128, 1),
 ];
-const DISK_MIB: u64 = 640;
+/// Size of each disk, of which an idle journal takes 204 MiB. Writers can fill the rest in a run.
+const DISK_MIB: u64 = 512;
 /// Free disk space below which a node rejects the writes of all keyspaces.
 const DISK_FULL_MIB: u64 = 64;
 const SETTINGS: [&str; 7] = [
@@ -65,6 +67,9 @@ const SETTINGS: [&str; 7] = [
     // Only a fault may change a leader.
     "cluster.balance_leaders=false",
 ];
+/// The `nice` value of the quiet clients' thread. Any delay of that thread would be added to both
+/// latencies, and hide their ratio.
+const QUIET_NICE: i32 = -15;
 const QUOTA: &str = "--quota 16MiB";
 /// Interval between two measurements of the free disk space.
 const POLL: Duration = Duration::from_millis(50);
@@ -139,11 +144,13 @@ impl Neighbors {
         for seed in self.seed..self.seed + self.runs {
             let plan = Plan::draw(seed);
             let control = if plan.is_quiet_tenant { &tenant } else { &native };
+            let begun = Instant::now();
             let (cluster, fleet) = self.start_cluster().await?;
             let outcome = measure(&cluster, &fleet, &plan, control).await;
+            print!("seed {seed}, {:.0?}: ", begun.elapsed());
             match &outcome {
-                Ok(outcome) => println!("seed {seed}: {outcome}; {}", mix(&plan)),
-                Err(error) => println!("seed {seed}: FAILED: {error:#}; {}", mix(&plan)),
+                Ok(outcome) => println!("{outcome}; {}", mix(&plan)),
+                Err(error) => println!("FAILED: {error:#}; {}", mix(&plan)),
             }
             let outcome = outcome.ok();
             let has_failed = outcome.as_ref().is_none_or(|it| !it.violations().is_empty());
@@ -169,7 +176,8 @@ impl Neighbors {
             let context = || format!("cannot find {}", binary.display());
             options = options.binaries(std::fs::canonicalize(binary).with_context(context)?);
         }
-        let sizes = BUDGETS_MIB.into_iter().chain([("disk.read_only_below_bytes", DISK_FULL_MIB)]);
+        let sizes = BUDGETS.map(|(key, mib, _)| (key, mib)).into_iter();
+        let sizes = sizes.chain([("disk.read_only_below_bytes", DISK_FULL_MIB)]);
         let sizes = sizes.map(|(key, mib)| format!("{key}={mib}MiB"));
         let settings: Vec<_> = sizes.chain(SETTINGS.map(String::from)).collect();
         let mut cluster = Cluster::start(&options).await?;
@@ -192,6 +200,8 @@ async fn measure(
         neighbors.push(add_neighbor(cluster, fleet, neighbor).await?);
     }
     let quiet_thread = Reactors::start("quiet", 1)?;
+    // Linux keeps the priority per thread.
+    quiet_thread.handle(0).spawn(async { setpriority_process(None, QUIET_NICE) }).await??;
     let connect = |target| quiet_thread.handle(0).spawn(quiet::Client::connect(target));
     let (quiet, control) = (connect(quiet).await??, connect(control.clone()).await??);
     let term = quiet_term(cluster).await?;
@@ -290,7 +300,7 @@ fn peak_memory_mib(cluster: &Cluster) -> Result<u64> {
 
 /// Returns the memory budget of a node plus 20 %.
 fn memory_max_mib() -> u64 {
-    BUDGETS_MIB.iter().map(|(_, mib)| mib).sum::<u64>() * 6 / 5
+    BUDGETS.iter().map(|(_, mib, pools)| mib * pools).sum::<u64>() * 6 / 5
 }
 
 /// Returns the kinds of each neighbor, for the line of a run.
@@ -343,12 +353,14 @@ fn figures(runs: &[(Plan, Outcome)], planned: u64) -> Vec<Figure> {
     let memory = outcomes().map(|it| it.memory_mib).max().map(|mib| mib as f64);
     let free = outcomes().map(|it| it.free_mib).min().map(|mib| mib as f64);
     let control_errors = outcomes().map(|it| it.control.errors.len()).sum();
+    let control_p99 = outcomes().map(|it| it.control.p99_ms()).reduce(f64::max);
     figures.extend([
         Figure::at_most("highest RSS of a node", memory, memory_max_mib() as f64, "MiB"),
         Figure::measured("least free disk space", free, "MiB"),
         Figure::count("requests of neighbors", total.served + total.failed)
             .with_note(total.to_string()),
         Figure::count("failed requests of the control", control_errors),
+        Figure::measured("highest p99 of the control", control_p99, "ms"),
         Figure::measured(
             "p99 over the control's, median",
             ratios.get(runs.len() / 2).copied(),

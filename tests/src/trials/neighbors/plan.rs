@@ -25,7 +25,7 @@ pub(super) struct Plan {
 /// A greedy keyspace and its clients.
 pub(super) struct Neighbor {
     pub name: String,
-    /// A tenant uses all APIs, and a native keyspace only gRPC and REST.
+    /// A tenant uses the etcd and gRPC APIs, and a native keyspace gRPC and REST.
     pub is_tenant: bool,
     /// Options of `tenant add` or `keyspace create`.
     pub options: String,
