@@ -122,6 +122,33 @@ fn concurrent_reads_of_a_long_value_stay_within_the_budget() {
 }
 
 #[test]
+fn unread_range_streams_stay_within_the_budget_after_small_ones() {
+    const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
+    scenario(Options::nodes(1).set("admission.node_bytes_max=64MiB"), async |cluster| {
+        let node = cluster.node(1);
+        let (mut kv, mut connection) = (kv(&node.client).await?, Connection::open(node).await?);
+        // The first chunk of a stream has the short values, and the second the long one.
+        for number in 0..10 {
+            kv.put(put(&format!("k{number}"), "short")).await?;
+        }
+        kv.put(put("long", &"x".repeat(1_000_000))).await?;
+        for _ in 0..40 {
+            received(connection.send(RANGE_STREAM, &one("k0")).await?, 1).await.map(drop)?;
+        }
+        let before_mib = peak_mib(node)?;
+        let all = pb::RangeRequest { range_end: "z".into(), ..one("k") };
+        let mut responses = Vec::new();
+        for _ in 0..300 {
+            responses.push(connection.send(RANGE_STREAM, &all).await?);
+        }
+        received(connection.send(RANGE, &one("long")).await?, 1_000_000).await.map(drop)?;
+        let read_whole = async |response| received(response, 1_000_000).await.map(drop);
+        try_join_all(responses.into_iter().map(read_whole)).await?;
+        check_growth(node, before_mib, 128)
+    });
+}
+
+#[test]
 fn events_for_unread_watches_stay_within_the_budget_and_delay_no_others_for_long() {
     const EVENT_BYTES: usize = 300_000;
     scenario(Options::nodes(1).set("admission.node_bytes_max=64MiB"), async |cluster| {

@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
 use holdfast_gateway::api::{
-    ApiError, ApiResponse, EtcdRead, Get, GetResult, Header, Operation, ReadOptions, RequiredRole,
-    Write, try_hold_response,
+    ApiError, ApiResponse, EtcdRead, Get, GetResult, Header, Operation, ReadGate, ReadOptions,
+    RequiredRole, Write, try_hold_response,
 };
 use holdfast_kv::command::{Compact, ETCD_DEPTH_MAX, EtcdOperation, EtcdRange, EtcdSort, EtcdTxn};
 use holdfast_kv::{Entry, EtcdOutcome, EtcdResult, Outcome};
@@ -517,20 +517,47 @@ impl RangeChunks {
 
     async fn chunk(&mut self) -> Result<RangeResponse, RequestError> {
         self.context.call.deadline = Deadline::after(self.time);
-        let mut range = EtcdRange { part_bytes: CHUNK_BYTES, sort: 0, ..self.range.clone() };
-        if self.pinned.is_none() {
-            let limited = (range.limit > 0).then_some(range.limit);
-            range.limit = limited.unwrap_or(i64::MAX).min(FIRST_CHUNK_KEYS);
-        }
-        let (header, outcome) = self.service.read_part(&self.context, range, &self.read).await?;
-        if self.pinned.is_none() {
-            self.pinned = Some(header);
-            if self.range.revision <= 0 {
-                self.range.revision = i64::try_from(header.revision.0).unwrap_or(i64::MAX);
-            }
-        }
+        let range = EtcdRange { part_bytes: CHUNK_BYTES, sort: 0, ..self.range.clone() };
+        let mut gate = ReadGate::new(&self.context.call.identity, self.context.call.deadline);
+        let (header, outcome) = if self.pinned.is_none() {
+            self.first_part(range, &mut gate).await?
+        } else {
+            let part = self.service.read_part(&self.context, range, &self.read).await?;
+            gate.hold_later_page(bytes_of(&part.1))?;
+            part
+        };
         let result = self.service.response_builder(&self.context).range(&header, outcome);
         result.ok_or_else(|| unexpected("range", &"another step"))
+    }
+
+    /// Reads the first chunk once there is memory for the whole stream, and pins its revision.
+    async fn first_part(
+        &mut self,
+        mut range: EtcdRange,
+        gate: &mut ReadGate,
+    ) -> Result<(Header, EtcdOutcome), RequestError> {
+        let is_whole = (1..=FIRST_CHUNK_KEYS).contains(&range.limit);
+        if !is_whole {
+            range.limit = FIRST_CHUNK_KEYS;
+        }
+        let mut read = self.read.clone();
+        loop {
+            let (header, outcome) =
+                self.service.read_part(&self.context, range.clone(), &read).await?;
+            let has_more = matches!(outcome.results[..], [EtcdResult::Range { more: true, .. }]);
+            let later_bytes = if has_more && !is_whole { CHUNK_BYTES as usize } else { 0 };
+            let bytes = bytes_of(&outcome).max(later_bytes);
+            if gate.admits_first_page(bytes) {
+                self.pinned = Some(header);
+                if self.range.revision <= 0 {
+                    self.range.revision = i64::try_from(header.revision.0).unwrap_or(i64::MAX);
+                }
+                return Ok((header, outcome));
+            }
+            drop(outcome);
+            gate.wait(bytes).await?;
+            read.passed_rate_limit = true;
+        }
     }
 
     /// Returns the number of keys after those that were sent.

@@ -62,10 +62,8 @@ impl Service {
         // Grants a new lease if the caller has specified none.
         let lease = queue.session(lease).await?;
         let entry = queue.join(lease, Bytes::new()).await?;
-        let is_first = |first: &holdfast_kv::Entry| first.create_revision == entry.revision;
-        // `entry.first` is the oldest key at the time of joining. Wait unless it is this caller's.
         let mut header = entry.header;
-        if !entry.first.as_ref().is_none_or(is_first) {
+        if !entry.is_first {
             // Removes the key from the queue if this future is dropped before `keep`.
             let guard = queue.guard(&entry);
             queue.wait_for_earlier(entry.revision).await?;

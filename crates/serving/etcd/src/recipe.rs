@@ -21,6 +21,7 @@ use holdfast_kv::command::{
 };
 use holdfast_kv::{Entry, EtcdOutcome, EtcdResult, Event};
 use holdfast_model::Revision;
+use holdfast_runtime::account::RequestMemory;
 use holdfast_runtime::request::contain;
 use holdfast_runtime::spawn;
 use holdfast_runtime::stages;
@@ -48,8 +49,8 @@ pub(crate) struct QueueEntry {
     pub value: Option<Bytes>,
     /// Header of the transaction that created or found it.
     pub header: Header,
-    /// The first key of the queue at that moment.
-    pub first: Option<Entry>,
+    /// Whether it was the first key of the queue at that moment.
+    pub is_first: bool,
 }
 
 impl WaitQueue {
@@ -90,19 +91,28 @@ impl WaitQueue {
         let (header, outcome) = self.service.run(&self.step_context(), txn, None).await?;
         let EtcdOutcome { succeeded, revision, mut results, .. } = outcome;
         let first = entry_of(results.pop())?;
+        let is_first = |own| first.as_ref().is_none_or(|first| first.create_revision == own);
         if succeeded {
-            return Ok(QueueEntry { key, revision, value: None, header, first });
+            return Ok(QueueEntry {
+                key,
+                revision,
+                value: None,
+                header,
+                is_first: is_first(revision),
+            });
         }
         let found = entry_of(results.pop())?.ok_or_else(|| unexpected("place", &"no key"))?;
         let revision = found.create_revision;
         let value = Some(found.value);
-        Ok(QueueEntry { key, revision, value, header, first })
+        Ok(QueueEntry { key, revision, value, header, is_first: is_first(revision) })
     }
 
     /// Waits until all keys that were created before `revision` are gone.
     pub async fn wait_for_earlier(&self, revision: Revision) -> Result<(), RequestError> {
         // Keeps this wait out of the log of slow requests.
         stages::waits_by_design();
+        // Joining has reserved memory for a result, which other requests must not wait for.
+        drop(RequestMemory::current().and_then(|request| request.take_held()));
         let before = i64::try_from(revision.0).unwrap_or(i64::MAX) - 1;
         loop {
             // Reads the newest of the earlier keys.

@@ -88,3 +88,27 @@ async fn a_lock_is_bound_to_a_lease_that_is_granted_where_none_is_brought() {
     assert_eq!(unknown.message(), "etcdserver: requested lease not found");
     running.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiters_for_a_lock_hold_no_memory_for_responses() {
+    // If each kept its first reservation, 40 of them would use up the share of their connection.
+    const WAITERS: i64 = 60;
+    let running = Running::start_with(&["admission.node_bytes_max=64MiB"]).await;
+    let client = LockClient::new(running.channel().await);
+    let waiters: Vec<_> = (0..=WAITERS)
+        .map(|_| {
+            let mut client = client.clone();
+            let request = LockRequest { name: "door".into(), lease: 0 };
+            tokio::spawn(async move { client.lock(request).await })
+        })
+        .collect();
+    let mut kv = running.kv().await;
+    soon(async {
+        while range(&mut kv, all()).await.count <= WAITERS {
+            tokio::task::yield_now().await;
+        }
+    })
+    .await;
+    waiters.iter().for_each(tokio::task::JoinHandle::abort);
+    running.stop().await;
+}

@@ -12,7 +12,7 @@
 
 use futures_util::future::join_all;
 use holdfast_kv as kv;
-use holdfast_model::limits::{REQUEST_BYTES_MAX, VERSIONS_LISTED_MAX};
+use holdfast_model::limits::VERSIONS_LISTED_MAX;
 use holdfast_model::{Revision, position};
 
 use super::KvService;
@@ -104,12 +104,12 @@ impl KvService {
         loop {
             let size_budget = gate.batch_budget();
             let value = self.read_ranges(call, &request, &positions, &size_budget).await;
-            if !size_budget.is_refused() && gate.admits(size_budget.used()) {
+            let (refused, used) = (size_budget.refused(), size_budget.used());
+            if refused.is_none() && gate.admits(used) {
                 return Ok(ApiResponse { header: self.topology.plain_header(), value });
             }
-            // The read has stopped early, so the size of its result is not known.
             drop(value);
-            gate.wait(REQUEST_BYTES_MAX).await?;
+            gate.wait(refused.unwrap_or(used)).await?;
             request.read.passed_rate_limit = true;
         }
     }
@@ -227,7 +227,7 @@ mod tests {
     use std::time::Duration;
 
     use bytes::Bytes;
-    use futures_util::future::join;
+    use futures_util::future::{join, join_all};
     use holdfast_runtime::timeout;
 
     use super::*;
@@ -287,5 +287,21 @@ mod tests {
         let whole =
             async || read().await.0.is_ok_and(|answer| answer.value.iter().all(Result::is_ok));
         assert_eq!(join(whole(), whole()).await, (true, true));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn small_batches_that_were_refused_run_concurrently() {
+        let entries = [("long", 2 << 20), ("short", 5_000)];
+        let entries = entries.map(|(key, bytes)| (key.into(), vec![0; bytes].into())).into();
+        let elsewhere = Elsewhere { entries, delay: SOON / 4, ..Elsewhere::default() };
+        let (gateway, call) = (gateway_beside(Arc::new(elsewhere), 1), call());
+        let batch = |key: &'static str| BatchGet { keys: vec![key.into()], ..<_>::default() };
+        let read = |key| with_response(gateway.batch_get(&call, batch(key)));
+        let long = read("long").await;
+        let mut short = Box::pin(join_all(["short"; 10].map(read)));
+        assert!(timeout(SOON, &mut short).await.is_err());
+        drop(long);
+        let short = timeout(SOON, short).await.unwrap();
+        assert!(short.into_iter().all(|(response, _)| response.unwrap().value[0].is_ok()));
     }
 }

@@ -27,7 +27,7 @@ use super::KvService;
 use super::snapshot::check_level;
 use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
-use crate::memory::ReadGate;
+use crate::memory::{ReadGate, reserve_estimate};
 use crate::merge::{Cursor, Folding, MergingScan, PageBuilder, ScanContext, skip_past_prefix};
 use crate::timing::Outcome;
 use crate::token::{Kind, SpanPosition, Token, WatchPosition, fingerprint};
@@ -84,7 +84,8 @@ impl KvService {
             },
             ScanState::Running(mut scan) => {
                 let page = scan.page(self, call).await;
-                (*scan, page)
+                let gate = ReadGate::new(&call.identity, call.deadline);
+                (*scan, gate.hold_later_page(bytes_of(&page)).and(page))
             }
             ScanState::End => return None,
         };
@@ -108,17 +109,19 @@ impl KvService {
         mut request: Scan,
     ) -> Result<(RunningScan, Result<ScanPage, ApiError>), ApiError> {
         let mut gate = ReadGate::new(&call.identity, call.deadline);
+        let mut scan = RunningScan::begin(self, call, request.clone()).await?;
+        // The reads of all ranges take memory before the size of the page is known.
+        reserve_estimate(&call.identity, call.deadline).await?;
         loop {
-            let mut scan = RunningScan::begin(self, call, request.clone()).await?;
             let page = scan.page(self, call).await;
-            let entries = page.iter().flat_map(|page| &page.entries);
-            let bytes = entries.map(holdfast_kv::Entry::weight).sum();
-            if gate.admits(bytes) {
+            let bytes = bytes_of(&page);
+            if gate.admits_first_page(bytes) {
                 return Ok((scan, page));
             }
             drop((scan, page));
             gate.wait(bytes).await?;
             request.read.passed_rate_limit = true;
+            scan = RunningScan::begin(self, call, request.clone()).await?;
         }
     }
 
@@ -291,6 +294,11 @@ impl RunningScan {
     }
 }
 
+/// Returns the memory of the entries of a page.
+fn bytes_of(page: &Result<ScanPage, ApiError>) -> usize {
+    page.iter().flat_map(|page| &page.entries).map(holdfast_kv::Entry::weight).sum()
+}
+
 /// The keys that a scan covers.
 fn interval_of(service: &KvService, request: &Scan) -> Result<Interval, ApiError> {
     let limits = &service.validator.limits;
@@ -352,10 +360,11 @@ mod tests {
 
     use holdfast_kv as kv;
     use holdfast_model::{Span, position};
+    use holdfast_runtime::account::RequestMemory;
 
     use super::*;
     use crate::merge::CHUNK_BYTES_MIN;
-    use crate::testing::{Elsewhere, call, gateway_beside};
+    use crate::testing::{Elsewhere, call, gateway_beside, with_response};
 
     /// Returns 30 common prefixes with 20 keys each.
     fn stored(value: &Bytes) -> BTreeMap<Bytes, Bytes> {
@@ -467,5 +476,24 @@ mod tests {
         assert_eq!(pages.next().await.unwrap().unwrap().prefixes, ["00/", "01/", "02/"]);
         let refused = pages.next().await.unwrap().unwrap_err();
         assert!(refused.retry_after().is_some(), "{refused}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn scans_whose_pages_grow_fail_if_the_pool_is_nearly_full() {
+        let entries = [("a".into(), Bytes::new()), ("b".into(), vec![0; 300_000].into())].into();
+        let gateway = gateway_beside(Arc::new(Elsewhere { entries, ..Elsewhere::default() }), 1);
+        let mut open = Vec::new();
+        for _ in 0..5 {
+            let mut pages = gateway.scan(&call(), Scan { page_keys: 1, ..Scan::default() });
+            let (first, request) = with_response(pages.next()).await;
+            first.unwrap().unwrap();
+            open.push((pages, request));
+        }
+        let mut refused = 0;
+        for (pages, request) in &mut open {
+            let second = RequestMemory::scope(Some(request.clone()), pages.next()).await;
+            refused += usize::from(matches!(second, Some(Err(ApiError::Overloaded { .. }))));
+        }
+        assert_eq!(refused, 2);
     }
 }

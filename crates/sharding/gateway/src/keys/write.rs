@@ -17,6 +17,7 @@
 //! permissions for the keys, and `validator` checks sizes. `topology` is this node's view of the
 //! cluster, and `router` sends a command to its range.
 
+use std::iter::once;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -30,7 +31,7 @@ use holdfast_runtime::{Deadline, join_limited};
 use super::KvService;
 use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
-use crate::memory::{ResponseBudget, reserve_write_response, too_large};
+use crate::memory::{ResponseBudget, hold_outcomes, reserve_estimate, too_large};
 use crate::permissions::key_of;
 use crate::query::{
     ItemResult, Query, QueryResult, ReadResponse, ReadSpec, ScanQuery, query_limit, with_revision,
@@ -70,12 +71,14 @@ impl KvService {
         // etcd API, where they would leave gaps in the revisions.
         self.topology.check_operation_supported(&keyspace, &operation)?;
         if may_return_entry(&operation) {
-            reserve_write_response(&call.identity, call.deadline).await?;
+            reserve_estimate(&call.identity, call.deadline).await?;
         }
         let locator = match &operation {
             // In a box, so that the state of a put stays small.
             kv::Operation::Txn(txn) => {
-                return Box::pin(self.transact(call, &keyspace, txn, session)).await;
+                let response = Box::pin(self.transact(call, &keyspace, txn, session)).await?;
+                hold_outcomes(&call.identity, once(Some(&response.value)))?;
+                return Ok(response);
             }
             kv::Operation::Etcd(_) | kv::Operation::EtcdAuth(_) | kv::Operation::EtcdAlarm(_) => {
                 self.topology.etcd_range(&keyspace)?
@@ -85,6 +88,7 @@ impl KvService {
         };
         let command = self.validator.single(call, session, operation)?;
         let (header, value) = self.router.execute(call, locator, command).await?.single()?;
+        hold_outcomes(&call.identity, once(Some(&value)))?;
         Ok(ApiResponse { header, value })
     }
 
@@ -249,7 +253,7 @@ impl KvService {
             positions.push(position(key_of(&item.operation)?));
         }
         if items.iter().any(|item| may_return_entry(&item.operation)) {
-            reserve_write_response(&call.identity, call.deadline).await?;
+            reserve_estimate(&call.identity, call.deadline).await?;
         }
         let items: Vec<kv::Item> = items
             .into_iter()
@@ -259,6 +263,8 @@ impl KvService {
         let whole = self.validator.command(call, session, items)?;
         self.topology.require_keyspace(&keyspace)?;
         let value = self.write_groups(call, &keyspace, whole, &positions).await;
+        let outcomes = value.iter().map(|item| item.as_ref().ok().map(|item| &item.value));
+        hold_outcomes(&call.identity, outcomes)?;
         // If all items are in one range, the header has it and its leader, as for a single write.
         let mut headers = value.iter().flatten().map(|item| item.header);
         let header = headers.next().filter(|first| headers.all(|other| other.range == first.range));
@@ -410,7 +416,7 @@ mod tests {
     use crate::api::BatchWriteItem;
     use crate::forward::{ForwardError, ForwardSender};
     use crate::router::to_message;
-    use crate::testing::{Elsewhere, Forwarded, call, gateway_beside};
+    use crate::testing::{Elsewhere, Forwarded, call, gateway_beside, with_response};
 
     /// Another node, which takes a while for each command.
     #[derive(Debug, Default)]
@@ -420,6 +426,8 @@ mod tests {
         most: Arc<AtomicUsize>,
         /// The last of the ranges that give no answer.
         silent: RangeId,
+        /// The outcome of every write, if it is not an empty one.
+        outcome: Option<kv::Outcome>,
     }
 
     impl ForwardSender for Busy {
@@ -434,6 +442,7 @@ mod tests {
             let Some(Work::Command(command)) = request.work else { panic!("not part of the test") };
             let items = kv::Command::decode(command).unwrap().items;
             let (commands, most) = (self.commands.clone(), self.most.clone());
+            let outcome = self.outcome.clone().unwrap_or(kv::Outcome::Applied(<_>::default()));
             Box::pin(async move {
                 most.fetch_max(commands.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
                 sleep(takes.min(time)).await;
@@ -441,7 +450,7 @@ mod tests {
                 if takes >= time {
                     return Err(ForwardError::Unknown(to, "late".into()));
                 }
-                let written = || Ok(kv::Outcome::Applied(kv::Mutation::default()));
+                let written = || Ok(outcome.clone());
                 let outcomes = items.iter().map(|_| to_message(written())).collect();
                 Ok(peer::ForwardResponse { outcomes, ..peer::ForwardResponse::default() })
             })
@@ -518,5 +527,26 @@ mod tests {
         let all = Interval::default();
         let range_span = gateway.shared.topology.ranges_at("default", None).unwrap()[0];
         assert!(!gateway.services.kv.has_few_keys(&call(), "default", range_span, &all).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn results_of_concurrent_writes_are_dropped_if_the_pool_is_nearly_full() {
+        let entry = Some(kv::Entry { value: vec![0; 400_000].into(), ..<_>::default() });
+        let failed = kv::Outcome::ConditionFailed { current: entry.clone() };
+        let applied = kv::Outcome::Applied(kv::Mutation { previous: entry, ..<_>::default() });
+        for (outcome, has_changed) in [(failed, false), (applied, true)] {
+            let busy = Busy { outcome: Some(outcome), ..Busy::default() };
+            let (gateway, call) = (gateway_beside(Arc::new(busy), 1), call());
+            let write = |_| {
+                let put = Put { key: "k".into(), return_previous: true, ..Put::default() };
+                let keyspace = "default".to_owned();
+                let write = Write { keyspace, operation: put.into(), session: None };
+                with_response(gateway.write(&call, write))
+            };
+            let responses = join_all((0..3).map(write)).await;
+            let mut errors = responses.iter().filter_map(|(response, _)| response.as_ref().err());
+            assert_eq!(errors.clone().count(), 2);
+            assert!(errors.all(|error| error.is_unknown() == has_changed));
+        }
     }
 }

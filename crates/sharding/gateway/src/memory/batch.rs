@@ -15,11 +15,15 @@ use holdfast_runtime::account::{RequestMemory, SMALL_RESPONSE_BYTES_MAX};
 
 use crate::errors::ApiError;
 
+/// The factor by which the reservation of a refused batch exceeds what it had read. The rest of its
+/// size is not known; with this factor, it waits at most four times.
+const RESERVATION_GROWTH: usize = 8;
+
 /// The bytes that one response may still grow by. Clones share them.
 #[derive(Clone, Debug)]
 pub(crate) struct ResponseBudget {
     left: Arc<AtomicUsize>,
-    /// `None` if the response has already reserved its memory, or needs none.
+    /// `None` if the response needs no memory of a keyspace.
     share: Option<Arc<NodeShare>>,
 }
 
@@ -27,7 +31,8 @@ pub(crate) struct ResponseBudget {
 #[derive(Debug)]
 struct NodeShare {
     request: RequestMemory,
-    is_refused: AtomicBool,
+    /// The largest size that was refused; 0 if none.
+    refused_bytes: AtomicUsize,
 }
 
 impl Default for ResponseBudget {
@@ -39,8 +44,7 @@ impl Default for ResponseBudget {
 impl ResponseBudget {
     /// Returns the budget of a response for which `request` holds memory as it grows.
     pub fn within(request: Option<RequestMemory>) -> Self {
-        let share =
-            request.map(|request| Arc::new(NodeShare { request, is_refused: false.into() }));
+        let share = request.map(|request| Arc::new(NodeShare { request, refused_bytes: 0.into() }));
         Self { share, ..Self::default() }
     }
 
@@ -56,9 +60,10 @@ impl ResponseBudget {
         REQUEST_BYTES_MAX.saturating_sub(self.left.load(Ordering::Relaxed))
     }
 
-    /// Whether a reservation has failed because the request is over its share.
-    pub fn is_refused(&self) -> bool {
-        self.share.as_ref().is_some_and(|share| share.is_refused.load(Ordering::Relaxed))
+    /// Returns the bytes to reserve for another read, if the request was over its share.
+    pub fn refused(&self) -> Option<usize> {
+        let bytes = self.share.as_ref()?.refused_bytes.load(Ordering::Relaxed);
+        (bytes > 0).then(|| (RESERVATION_GROWTH * bytes).min(REQUEST_BYTES_MAX))
     }
 }
 
@@ -67,7 +72,7 @@ impl NodeShare {
     fn grow(&self, bytes: usize) -> bool {
         let is_held = bytes <= SMALL_RESPONSE_BYTES_MAX || self.request.try_hold(bytes);
         if !is_held {
-            self.is_refused.store(true, Ordering::Relaxed);
+            self.refused_bytes.fetch_max(bytes, Ordering::Relaxed);
         }
         is_held
     }

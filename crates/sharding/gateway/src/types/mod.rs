@@ -42,7 +42,7 @@ pub use kv::{
 pub use observe::{NoopObserver, Observer, Operation, TxnEvent, level_name};
 
 pub use crate::errors::{ApiError, LeaderHint};
-pub use crate::memory::{HeldReservation, try_hold_response};
+pub use crate::memory::{HeldReservation, ReadGate, try_hold_response};
 pub use crate::users::{Password, warn_of_plaintext_password};
 
 /// The boxed future of a request.

@@ -97,7 +97,7 @@ impl ConnectionMemory {
 
     fn blocks_others(&self) -> bool {
         let Some(account) = self.0.account.lock().clone() else { return false };
-        [MemoryPool::Responses, MemoryPool::Streams, MemoryPool::Assembly]
+        [MemoryPool::Responses, MemoryPool::Events, MemoryPool::Pages, MemoryPool::Assembly]
             .into_iter()
             .any(|pool| self.charge(account.clone(), pool).holder.blocks_others())
     }

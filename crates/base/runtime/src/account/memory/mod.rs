@@ -15,7 +15,8 @@
 //! * Whether a waiting charge is admitted does not depend on its size, so small ones cannot starve
 //!   a large one. In return, a share can be exceeded by one charge.
 //! * A keyspace that holds nothing never waits.
-//! * The charges of one connection and keyspace are admitted in order, and connections take turns.
+//! * The charges of one connection and keyspace are admitted in order. Keyspaces take turns, and
+//!   so do their connections.
 //!
 //! Source: Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet
 //! switches", 1998.
@@ -24,8 +25,8 @@ mod connection;
 mod request;
 #[cfg(test)]
 mod tests;
+mod waiters;
 
-use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
@@ -37,9 +38,10 @@ use super::{Account, Accounts, Resource};
 pub use connection::ConnectionMemory;
 pub(super) use request::assign_request;
 pub use request::{RequestMemory, ResponseFlow, SMALL_RESPONSE_BYTES_MAX, StreamGate, WithMemory};
+use waiters::{Waiter, Waiters};
 
 /// The number of [`MemoryPool`]s.
-const POOLS: usize = 6;
+const POOLS: usize = 7;
 
 /// A part of the node's memory that has its own limit. They are separate so that a request never
 /// waits for a pool in which it holds memory, and unread streams do not delay other responses.
@@ -51,8 +53,10 @@ pub enum MemoryPool {
     Watches,
     /// Single responses, until they are written.
     Responses,
-    /// The events and pages of streams, until they are written.
-    Streams,
+    /// The events of watches, until they are written.
+    Events,
+    /// The pages of open scans. A client may pause a scan, which must not stop any watch.
+    Pages,
     /// The working memory of responses that are assembled from several reads.
     Assembly,
     /// Writes that are being replicated by the leaders on this node. The excess is refused.
@@ -101,19 +105,6 @@ struct Pool {
     has_waiters: AtomicBool,
     /// A lock, since charges wait and are released on all threads.
     waiters: Mutex<Waiters>,
-}
-
-/// The charges that wait, with one queue for each holder. The first queue has the next turn.
-#[derive(Debug, Default)]
-struct Waiters {
-    queues: VecDeque<(Holder, BTreeMap<u64, Waiter>)>,
-    last_ticket: u64,
-}
-
-#[derive(Debug)]
-struct Waiter {
-    bytes: usize,
-    admitted: oneshot::Sender<Charge>,
 }
 
 /// Removes a waiter from its queue when this is dropped.
@@ -222,13 +213,21 @@ impl Charge {
         let (admitted, charge) = oneshot::channel();
         let _ticket = self.holder.enqueue(Waiter { bytes, admitted });
         // Memory may have been released before the waiter was in its queue.
-        self.holder.pool().admit_waiters();
+        self.holder.admit_waiters();
         charge.await.expect("a waiter leaves its queue only with a charge or with its ticket")
     }
 
     /// Whether its keyspace and its connection are within their shares, apart from this charge.
     fn is_within_shares(&self) -> bool {
         self.holder.is_within_shares(self.bytes)
+    }
+
+    /// Whether it can grow to `bytes` regardless of the shares. That must leave half of the pool's
+    /// reserve to other keyspaces, unless its keyspace holds little else.
+    fn may_exceed_shares(&self, bytes: usize) -> bool {
+        let [node, keyspace, _] = self.holder.held().map(|held| held.saturating_sub(self.bytes));
+        let bytes_max = self.holder.pool().bytes_max;
+        node + bytes <= bytes_max - bytes_max / 16 || keyspace <= bytes_max / 32
     }
 
     /// Moves the charge to another keyspace, even above its share.
@@ -256,40 +255,8 @@ impl Holdings {
 impl Pools {
     pub(super) fn new(limits: MemoryLimits) -> Self {
         let MemoryLimits { requests_bytes, watches_bytes, responses_bytes: others } = limits;
-        let sizes = [requests_bytes, watches_bytes, others, others, others, others];
+        let sizes = [requests_bytes, watches_bytes, others, others, others, others, others];
         Self(sizes.map(|bytes_max| Pool { bytes_max, ..Pool::default() }))
-    }
-}
-
-impl Pool {
-    /// Gives charges to waiters, one for each holder in turn, until none is within its shares.
-    fn admit_waiters(&self) {
-        let mut admitted = Vec::new();
-        let mut waiters = self.waiters.lock();
-        let mut skipped = 0;
-        while skipped < waiters.queues.len()
-            && let Some((holder, mut queue)) = waiters.queues.pop_front()
-        {
-            if holder.is_within_shares(0)
-                && let Some((_, waiter)) = queue.pop_first()
-            {
-                holder.add(waiter.bytes);
-                let charge = Charge { holder: holder.clone(), bytes: waiter.bytes };
-                admitted.push((waiter.admitted, charge));
-                skipped = 0;
-            } else if !queue.is_empty() {
-                skipped += 1;
-            }
-            if !queue.is_empty() {
-                waiters.queues.push_back((holder, queue));
-            }
-        }
-        self.has_waiters.store(!waiters.queues.is_empty(), SeqCst);
-        // A charge whose waiter has just gone is released, which takes the lock again.
-        drop(waiters);
-        for (waiter, charge) in admitted {
-            drop(waiter.send(charge));
-        }
     }
 }
 
@@ -321,7 +288,19 @@ impl Holder {
             counter.fetch_sub(bytes, SeqCst);
         }
         if self.pool().has_waiters.load(SeqCst) {
-            self.pool().admit_waiters();
+            self.admit_waiters();
+        }
+    }
+
+    /// Gives charges to the waiters of the pool, after this has released memory or begun to wait.
+    fn admit_waiters(&self) {
+        let mut waiters = self.pool().waiters.lock();
+        let admitted = waiters.admit(self);
+        self.pool().has_waiters.store(!waiters.is_empty(), SeqCst);
+        // A charge whose waiter has just gone is released, which takes the lock again.
+        drop(waiters);
+        for (waiter, charge) in admitted {
+            drop(waiter.admitted.send(charge));
         }
     }
 
@@ -341,54 +320,50 @@ impl Holder {
     fn connection_share(&self, headroom: usize) -> usize {
         match self.pool {
             MemoryPool::Requests | MemoryPool::Watches => headroom.saturating_mul(8),
-            MemoryPool::Assembly | MemoryPool::Proposals => headroom,
-            MemoryPool::Responses | MemoryPool::Streams => headroom / 4,
+            MemoryPool::Pages | MemoryPool::Assembly | MemoryPool::Proposals => headroom,
+            MemoryPool::Responses | MemoryPool::Events => headroom / 4,
         }
+    }
+
+    /// Returns the bytes up to which a connection of the keyspace is admitted, if the holder held
+    /// `own_bytes` less; `None` if the keyspace must wait.
+    fn admitted_share(&self, own_bytes: usize) -> Option<usize> {
+        let [_, keyspace, _] = self.held();
+        let headroom = self.headroom(own_bytes);
+        (headroom > 0 || keyspace <= own_bytes).then(|| self.connection_share(headroom))
     }
 
     /// Whether the holder could take more if it held `own_bytes` less.
     fn is_within_shares(&self, own_bytes: usize) -> bool {
-        let [_, keyspace, connection] = self.held().map(|bytes| bytes.saturating_sub(own_bytes));
-        let headroom = self.headroom(own_bytes);
-        (headroom > 0 || keyspace == 0) && connection <= self.connection_share(headroom)
+        let [_, _, connection] = self.held();
+        let held_bytes = connection.saturating_sub(own_bytes);
+        self.admitted_share(own_bytes).is_some_and(|share_bytes| held_bytes <= share_bytes)
     }
 
     /// Whether this holds memory while another connection waits because their keyspace has no
     /// headroom.
     fn blocks_others(&self) -> bool {
-        let is_other = |other: &Self| other.account == self.account && !other.is_same(self);
         let [_, _, connection] = self.held();
         connection > 0
             && self.headroom(0) == 0
-            && self.pool().waiters.lock().queues.iter().any(|(other, _)| is_other(other))
+            && self.pool().waiters.lock().has_other_connection(self)
     }
 
-    fn is_same(&self, other: &Self) -> bool {
-        let connection = |holder: &Self| holder.connection.as_ref().map(Arc::as_ptr);
-        self.account == other.account && connection(self) == connection(other)
+    /// Returns a key for lookups of its connection. It is an address, so no order may depend on it.
+    fn connection_key(&self) -> usize {
+        self.connection.as_ref().map_or(0, |holdings| Arc::as_ptr(holdings).addr())
     }
 
     fn enqueue(&self, waiter: Waiter) -> QueueTicket<'_> {
         let mut waiters = self.pool().waiters.lock();
-        waiters.last_ticket += 1;
-        let ticket = waiters.last_ticket;
-        match waiters.queues.iter_mut().find(|(holder, _)| holder.is_same(self)) {
-            Some((_, queue)) => drop(queue.insert(ticket, waiter)),
-            None => waiters.queues.push_back((self.clone(), [(ticket, waiter)].into())),
-        }
         self.pool().has_waiters.store(true, SeqCst);
-        QueueTicket(self, ticket)
+        QueueTicket(self, waiters.push(self, waiter))
     }
 }
 
 impl Drop for QueueTicket<'_> {
     fn drop(&mut self) {
         let Self(holder, ticket) = *self;
-        holder.pool().waiters.lock().queues.retain_mut(|(other, queue)| {
-            if other.is_same(holder) {
-                queue.remove(&ticket);
-            }
-            !queue.is_empty()
-        });
+        holder.pool().waiters.lock().remove(holder, ticket);
     }
 }

@@ -7,8 +7,11 @@
 //! * A read is executed first. If its result cannot be held ([`RequestMemory::try_hold`]), it is
 //!   dropped, and the request waits ([`RequestMemory::reserve`]) and reads again.
 //! * A write cannot be repeated, so it first waits for the size of its connection's recent
-//!   responses ([`RequestMemory::reserve_estimate`]).
-//! * A stream is not polled for its next message ([`StreamGate`]).
+//!   responses ([`RequestMemory::reserve_estimate`]). A larger result exceeds the shares, or is
+//!   dropped if the pool is nearly full ([`RequestMemory::try_exceed`]).
+//! * A stream of events is not polled for its next message ([`StreamGate`]).
+//!
+//! The first page of a scan is held like the result of a read, and later ones like that of a write.
 //!
 //! The transport then passes each frame through [`RequestMemory::charge_frame`]. The charge becomes
 //! part of the frame's bytes, and lasts until the HTTP library drops them.
@@ -44,7 +47,8 @@ pub enum ResponseFlow {
     #[default]
     Single,
     /// Pages, as fast as the client reads. It waits only for its first page, and keeps its memory
-    /// until the last. So a client that reads its streams one after another makes progress.
+    /// until the last. So a client that reads its streams one after another makes progress. The
+    /// bytes that it holds or reserves are given for one page.
     Pages,
     /// Events, with pauses in which it holds nothing.
     Events,
@@ -85,10 +89,9 @@ pub struct WithMemory<F> {
     future: F,
 }
 
-/// Keeps a stream from producing messages while its keyspace or connection is over its share.
+/// Keeps a stream from producing events while its keyspace or connection is over its share.
 pub struct StreamGate {
     memory: RequestMemory,
-    flow: ResponseFlow,
     waiting: Option<BoxFuture<'static, ()>>,
 }
 
@@ -180,9 +183,20 @@ impl RequestMemory {
 
     /// Holds `bytes` or more for the response. Returns false if a share is used up.
     pub fn try_hold(&self, bytes: usize) -> bool {
+        self.grow_if(bytes, |held, _| held.is_within_shares())
+    }
+
+    /// Holds `bytes` or more for a result that cannot wait, even above the shares. Returns false if
+    /// the pool is nearly full; the caller must then drop the result.
+    pub fn try_exceed(&self, bytes: usize) -> bool {
+        self.grow_if(bytes, Charge::may_exceed_shares)
+    }
+
+    fn grow_if(&self, bytes: usize, may_grow: impl FnOnce(&Charge, usize) -> bool) -> bool {
         let mut state = self.0.state.lock();
+        let bytes = state.bytes_for(bytes);
         let Some(held) = self.held(&mut state) else { return true };
-        let is_admitted = bytes <= held.bytes() || held.is_within_shares();
+        let is_admitted = bytes <= held.bytes() || may_grow(held, bytes);
         if is_admitted {
             held.resize(bytes.max(held.bytes()));
         }
@@ -191,15 +205,17 @@ impl RequestMemory {
 
     /// Holds exactly `bytes` for the response, even above the shares.
     pub fn hold(&self, bytes: usize) {
-        self.held(&mut self.0.state.lock()).into_iter().for_each(|held| held.resize(bytes));
+        let mut state = self.0.state.lock();
+        let bytes = state.bytes_for(bytes);
+        self.held(&mut state).into_iter().for_each(|held| held.resize(bytes));
     }
 
     /// Waits to hold `bytes` for the response, and holds nothing meanwhile. Cancel safe.
     pub async fn reserve(&self, bytes: usize) {
-        let charge = {
+        let (charge, bytes) = {
             let mut state = self.0.state.lock();
             state.held = None;
-            self.charge_in(&state, state.pool())
+            (self.charge_in(&state, state.pool()), state.bytes_for(bytes))
         };
         if let Some(charge) = charge {
             let charge = charge.reserve(bytes).await;
@@ -220,7 +236,7 @@ impl RequestMemory {
         Box::pin(async move { self.reserve(bytes).await })
     }
 
-    /// Removes what is held for the response, for a caller that keeps it with the data.
+    /// Removes what is held for the response, for a caller that keeps it with the data or has none.
     pub fn take_held(&self) -> Option<Charge> {
         self.0.state.lock().held.take()
     }
@@ -283,12 +299,21 @@ impl State {
     }
 
     fn pool(&self) -> MemoryPool {
-        if self.flow == ResponseFlow::Single { MemoryPool::Responses } else { MemoryPool::Streams }
+        match self.flow {
+            ResponseFlow::Single => MemoryPool::Responses,
+            ResponseFlow::Pages => MemoryPool::Pages,
+            ResponseFlow::Events => MemoryPool::Events,
+        }
+    }
+
+    /// Returns the memory that the response needs for messages of `bytes`.
+    fn bytes_for(&self, bytes: usize) -> usize {
+        if self.flow == ResponseFlow::Pages { PAGES_HELD * bytes } else { bytes }
     }
 }
 
 impl StreamGate {
-    /// Makes the response of `memory` a stream; returns `None` for [`ResponseFlow::Single`].
+    /// Makes the response of `memory` a stream; only [`ResponseFlow::Events`] has a gate.
     pub fn new(memory: &RequestMemory, flow: ResponseFlow) -> Option<Self> {
         if flow == ResponseFlow::Single {
             return None;
@@ -296,9 +321,7 @@ impl StreamGate {
         let mut state = memory.0.state.lock();
         (state.flow, state.is_estimated) = (flow, true);
         drop(state);
-        let is_paged = flow == ResponseFlow::Pages;
-        let waiting = is_paged.then(|| memory.clone().reserve_estimate()).flatten();
-        Some(Self { memory: memory.clone(), flow, waiting })
+        (flow == ResponseFlow::Events).then(|| Self { memory: memory.clone(), waiting: None })
     }
 
     /// Polls for the next message with `produce`, once there is memory for it. The caller must then
@@ -308,10 +331,9 @@ impl StreamGate {
         context: &mut Context<'_>,
         produce: impl FnOnce(&mut Context<'_>) -> Poll<T>,
     ) -> Poll<T> {
-        let has_events = self.flow == ResponseFlow::Events;
-        if has_events && self.waiting.is_none() && !self.is_within_shares() {
+        if self.waiting.is_none() && !self.is_within_shares() {
             // Many streams are admitted at once, so a low estimate would let them overshoot.
-            let estimate = self.memory.0.connection.estimate(MemoryPool::Streams);
+            let estimate = self.memory.0.connection.estimate(MemoryPool::Events);
             let bytes = estimate.max(FIRST_ESTIMATE_BYTES);
             self.waiting = Some(self.memory.clone().into_reserve(bytes));
         }
@@ -320,7 +342,7 @@ impl StreamGate {
             self.waiting = None;
         }
         let produced = produce(context);
-        if has_events && produced.is_pending() {
+        if produced.is_pending() {
             self.memory.take_held();
         }
         produced
@@ -344,7 +366,7 @@ impl StreamGate {
 
 impl std::fmt::Debug for StreamGate {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("StreamGate").field("flow", &self.flow).finish_non_exhaustive()
+        f.debug_struct("StreamGate").finish_non_exhaustive()
     }
 }
 

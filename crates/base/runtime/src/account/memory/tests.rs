@@ -108,3 +108,60 @@ fn unread_events_stop_their_stream_but_no_response() {
     frames.pop();
     assert!(next().is_some());
 }
+
+#[test]
+fn a_burst_of_results_that_cannot_wait_leaves_memory_to_other_keyspaces() {
+    let (accounts, connection) = (accounts(256 * MIB), ConnectionMemory::default());
+    let mut writes: Vec<_> = (0..1_000).map(|_| request(&accounts, "a", &connection)).collect();
+    writes.retain(|write| write.try_exceed(10 * MIB));
+    assert_eq!(writes.len(), 24);
+    assert_eq!(unread(&accounts, "b", &ConnectionMemory::default()).len(), 2);
+    assert!(request(&accounts, "c", &ConnectionMemory::default()).try_exceed(10 * MIB));
+}
+
+#[test]
+fn a_paused_scan_stops_neither_events_nor_an_inner_scan() {
+    let (accounts, connection) = (accounts(64 * MIB), ConnectionMemory::default());
+    let page = Bytes::from(vec![0; 4 * MIB]);
+    let scan = || {
+        let scan = request(&accounts, "a", &connection);
+        assert!(StreamGate::new(&scan, ResponseFlow::Pages).is_none());
+        scan.try_hold(page.len()).then(|| scan.charge_frame(page.clone()))
+    };
+    let paused: Vec<_> = std::iter::from_fn(scan).collect();
+    assert_eq!((paused.len(), accounts.memory_bytes(MemoryPool::Pages)), (3, 36 * MIB));
+    let watch = request(&accounts, "a", &connection);
+    let mut gate = StreamGate::new(&watch, ResponseFlow::Events).unwrap();
+    assert!(StreamGate::pass(Some(&mut gate), async {}).now_or_never().is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn keyspaces_take_turns_however_many_of_their_connections_wait() {
+    let accounts = accounts(64 * MIB);
+    let charge = |keyspace, bytes| {
+        let mut charge = accounts.of(keyspace).charge(MemoryPool::Responses);
+        charge.resize(bytes);
+        charge
+    };
+    let (full, _held) = (charge("other", 64 * MIB), [charge("greedy", 1), charge("quiet", 1)]);
+    let alone = |keyspace| request(&accounts, keyspace, &ConnectionMemory::default());
+    let requests: Vec<_> = ["greedy"; 1_000].into_iter().chain(["quiet"]).map(alone).collect();
+    let mut waits: Vec<_> = requests.iter().map(|one| Box::pin(one.reserve(8 * MIB))).collect();
+    assert!(waits.iter_mut().all(|wait| wait.now_or_never().is_none()));
+    drop(full);
+    assert_eq!(accounts.of("quiet").usage().memory_bytes, (8 << 20) + 1);
+    assert_eq!(accounts.of("greedy").usage().memory_bytes, (48 << 20) + 1);
+    drop(waits);
+    assert_eq!(accounts.memory_bytes(MemoryPool::Responses), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_release_in_one_keyspace_admits_the_waiter_of_its_connection_in_another() {
+    let (accounts, connection) = (accounts(64 * MIB), ConnectionMemory::default());
+    let [large, other] = ["a", "b"].map(|keyspace| request(&accounts, keyspace, &connection));
+    large.hold(20 * MIB);
+    let mut waiting = pin!(other.reserve(MIB));
+    assert!(waiting.as_mut().now_or_never().is_none());
+    drop(large);
+    assert!(waiting.now_or_never().is_some());
+}
