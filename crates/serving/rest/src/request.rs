@@ -12,8 +12,8 @@ use bytes::Bytes;
 use holdfast_gateway::api::{ApiError, CallContext, Gateway, Operation, ReadLevel, ReadOptions};
 use holdfast_gateway::{ReceiveReservation, response_deadline};
 use holdfast_runtime::Deadline;
+use holdfast_runtime::account::{SharedLimit, SharedPermit};
 use holdfast_runtime::net::ConnectionInfo;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::key_quota::KeyQuota;
 use crate::parameters::Parameters;
@@ -43,7 +43,7 @@ pub(crate) struct ApiRequest {
     pub body: (Bytes, Option<ReceiveReservation>),
     pub effect: Effect,
     /// Limits the number of watches and other requests that wait.
-    pub wait_permits: Arc<Semaphore>,
+    pub wait_permits: SharedLimit,
     /// The idempotency keys that this node has admitted.
     pub key_quota: Arc<KeyQuota>,
 }
@@ -101,8 +101,9 @@ impl ApiRequest {
     }
 
     /// Takes a permit for a request that waits, and so occupies its connection for a long time.
-    pub fn wait_permit(&self) -> Result<OwnedSemaphorePermit, Problem> {
-        self.wait_permits.clone().try_acquire_owned().map_err(|_| {
+    pub fn wait_permit(&self) -> Result<SharedPermit, Problem> {
+        self.gateway.enter_account(&self.call, &self.keyspace);
+        self.wait_permits.try_acquire().ok_or_else(|| {
             let what = "too many watches and waiting requests on this node".to_owned();
             Problem::of(
                 &ApiError::Overloaded { what, retry_after: PERMIT_RETRY_AFTER },

@@ -19,10 +19,9 @@ use axum::routing::any;
 use bytes::Bytes;
 use holdfast_gateway::api::{ApiError, Gateway};
 use holdfast_gateway::{Outcome, ReceiveReservation, RequestName, limits, origin};
-use holdfast_runtime::account::RequestMemory;
+use holdfast_runtime::account::{RequestMemory, SharedLimit};
 use holdfast_runtime::request::{Panicked, contain};
 use holdfast_runtime::{BoxFuture, JoinHandle, Reactors, spawn_on, stages};
-use tokio::sync::Semaphore;
 
 use crate::key_quota::KeyQuota;
 use crate::parameters::Parameters;
@@ -39,7 +38,7 @@ const LOCK_BODY_BYTES_MAX: usize = 16 * 1_024;
 pub struct Api {
     gateways: OnceLock<Gateways>,
     /// Limits the number of watches and other requests that wait.
-    wait_permits: Arc<Semaphore>,
+    wait_permits: SharedLimit,
     /// Limits the number of idempotency keys.
     key_quota: Arc<KeyQuota>,
     /// The threads for long documents, started by the first one.
@@ -69,7 +68,7 @@ impl Api {
     /// Creates the API of a node that is starting. At most `waiting_max` requests, including
     /// watches, may wait at the same time, so that connections remain for other requests.
     pub fn new(waiting_max: usize) -> Arc<Self> {
-        let wait_permits = Arc::new(Semaphore::new(waiting_max));
+        let wait_permits = SharedLimit::new(waiting_max);
         let key_quota = Arc::default();
         Arc::new(Self {
             gateways: OnceLock::new(),
@@ -154,6 +153,8 @@ impl Api {
             key_quota: self.key_quota.clone(),
         };
         let handled = arrived.serve(Box::pin(handle(route.endpoint, request)), outcome);
+        // The request moves to the account of its keyspace once it is authorized.
+        let handled = gateway.accounts().unassigned().clone().schedule(handled);
         let defect = |Panicked(id)| Problem::of(&ApiError::Defect(id), effect);
         if is_long {
             return self.on_document_thread(handled, effect).await;

@@ -106,7 +106,7 @@ impl Admission {
     }
 
     /// Moves the request to the account of `keyspace`; returns false if the map lacks it.
-    fn enter_account(&self, keyspace: &str) -> bool {
+    pub(crate) fn enter_account(&self, keyspace: &str) -> bool {
         let map = self.topology.map.peek();
         map.keyspace(keyspace).inspect(|keyspace| self.accounts.enter(&keyspace.name)).is_ok()
     }

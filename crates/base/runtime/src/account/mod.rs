@@ -12,6 +12,7 @@
 //! simulation has none, so its order of tasks does not depend on real time.
 
 mod fair_queue;
+mod limit;
 mod memory;
 mod queues;
 mod reactor;
@@ -28,6 +29,7 @@ use std::time::Duration;
 use holdfast_env::lock::Mutex;
 
 pub use fair_queue::FairQueue;
+pub use limit::{SharedLimit, SharedPermit};
 pub use memory::{
     Charge, ConnectionMemory, MemoryLimits, MemoryPool, OverShare, RequestMemory, ResponseFlow,
     SMALL_RESPONSE_BYTES_MAX, StreamGate, WithMemory,

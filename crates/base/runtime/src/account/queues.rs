@@ -60,7 +60,9 @@ struct RunQueue {
     credit_nanos: i64,
     idle_rounds: i64,
     tasks: BTreeMap<Ticket, Waker>,
-    /// Set while tasks wait.
+    /// Whether the next batch begins with a client's task.
+    clients_go_first: bool,
+    /// Set while tasks wait, and other accounts use the reactor.
     waiting: Option<Waiting>,
 }
 
@@ -77,6 +79,7 @@ impl RunQueues {
             return true;
         }
         let index = self.index_of(account);
+        let is_contended = self.queues.len() > 1;
         let queue = &mut self.queues[index];
         if queue.credit_nanos > 0 {
             if let Some(ticket) = ticket.take() {
@@ -86,7 +89,10 @@ impl RunQueues {
         }
         let new_ticket = || (class, NEXT_TICKET.fetch_add(1, Ordering::Relaxed));
         queue.tasks.insert(*ticket.get_or_insert_with(new_ticket), waker.clone());
-        queue.waiting.get_or_insert_with(|| account.waiting_for(Resource::Cpu));
+        // An account that is alone waits only for its own tasks.
+        if is_contended {
+            queue.waiting.get_or_insert_with(|| account.waiting_for(Resource::Cpu));
+        }
         false
     }
 
@@ -110,7 +116,8 @@ impl RunQueues {
     /// Removes the tasks that run next, and begins a round if necessary. Returns none only if no
     /// task waits.
     pub(super) fn next_tasks(&mut self) -> Vec<Waker> {
-        for queue in self.queues.iter_mut().filter(|queue| queue.tasks.is_empty()) {
+        let is_alone = self.queues.len() == 1;
+        for queue in self.queues.iter_mut().filter(|queue| is_alone || queue.tasks.is_empty()) {
             queue.waiting = None;
         }
         let waiting = self.queues.iter().filter(|queue| !queue.tasks.is_empty());
@@ -122,8 +129,7 @@ impl RunQueues {
         }
         let mut next = Vec::new();
         for queue in self.queues.iter_mut().filter(|queue| queue.credit_nanos > 0) {
-            let tasks = std::iter::from_fn(|| queue.tasks.pop_first());
-            next.extend(tasks.take(WAKES_MAX).map(|(_, waker)| waker));
+            queue.wake_batch(&mut next);
         }
         next
     }
@@ -152,6 +158,7 @@ impl RunQueues {
                 credit_nanos: SAVED_NANOS_MAX,
                 idle_rounds: 0,
                 tasks: BTreeMap::new(),
+                clients_go_first: false,
                 waiting: None,
             });
             self.queues.len() - 1
@@ -161,5 +168,20 @@ impl RunQueues {
             return index / 2;
         }
         index
+    }
+}
+
+impl RunQueue {
+    /// Moves the tasks that run next to `batch`. Every second batch begins with a client's, since a
+    /// replica that catches up would otherwise use the credit of every round.
+    fn wake_batch(&mut self, batch: &mut Vec<Waker>) {
+        if self.clients_go_first
+            && let Some((&ticket, _)) = self.tasks.range((TaskClass::Client, 0)..).next()
+        {
+            batch.extend(self.tasks.remove(&ticket));
+        }
+        self.clients_go_first = !self.clients_go_first;
+        let tasks = std::iter::from_fn(|| self.tasks.pop_first());
+        batch.extend(tasks.take(WAKES_MAX).map(|(_, waker)| waker));
     }
 }

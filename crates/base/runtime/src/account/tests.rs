@@ -71,7 +71,7 @@ async fn consensus_waits_for_one_quantum_beside_many_tasks_of_its_own_account() 
 }
 
 #[test]
-fn replica_tasks_precede_clients_which_keep_their_order() {
+fn replica_tasks_precede_clients_in_every_second_round() {
     struct Flag(AtomicBool);
     impl std::task::Wake for Flag {
         fn wake(self: Arc<Self>) {
@@ -79,19 +79,22 @@ fn replica_tasks_precede_clients_which_keep_their_order() {
         }
     }
     let (mut queues, account) = (RunQueues::default(), Accounts::default().of("a"));
-    queues.charge(&account, TaskClass::Client, Duration::from_secs(1));
     let classes = [TaskClass::Client, TaskClass::Client, TaskClass::Replica];
     let mut tasks = classes.map(|class| (class, None, Arc::new(Flag(AtomicBool::new(false)))));
-    // The first task is polled again while it waits.
-    for index in [0, 1, 2, 0] {
-        let (class, ticket, flag) = &mut tasks[index];
-        assert!(!queues.admit(&account, *class, ticket, &Waker::from(flag.clone())));
+    for expected in [[2, 0, 1], [0, 2, 1]] {
+        queues.charge(&account, TaskClass::Client, Duration::from_secs(1));
+        // The first task is polled again while it waits.
+        for index in [0, 1, 2, 0] {
+            let (class, ticket, flag) = &mut tasks[index];
+            assert!(!queues.admit(&account, *class, ticket, &Waker::from(flag.clone())));
+        }
+        let order = queues.next_tasks().into_iter().map(|waker| {
+            waker.wake();
+            tasks.iter().position(|(_, _, flag)| flag.0.swap(false, Ordering::Relaxed)).unwrap()
+        });
+        assert_eq!(order.collect::<Vec<_>>(), expected);
     }
-    let order = queues.next_tasks().into_iter().map(|waker| {
-        waker.wake();
-        tasks.iter().position(|(_, _, flag)| flag.0.swap(false, Ordering::Relaxed)).unwrap()
-    });
-    assert_eq!(order.collect::<Vec<_>>(), [2, 0, 1]);
+    assert!(account.usage().cpu_wait.is_zero(), "it was alone");
     queues.charge(&account, TaskClass::Consensus, Duration::from_secs(1));
     assert!(queues.admit(&account, TaskClass::Client, &mut None, Waker::noop()), "no debt");
 }
@@ -131,4 +134,17 @@ async fn jobs_of_accounts_alternate_and_a_full_queue_refuses_only_its_own() {
     drop(release);
     pool.stop();
     assert_eq!(*order.lock(), "ababa");
+}
+
+#[tokio::test]
+async fn keyspace_may_reach_a_shared_limit_and_others_get_the_reserve() {
+    let (limit, accounts) = (SharedLimit::new(64), Accounts::default());
+    let all = || std::iter::from_fn(|| limit.try_acquire()).collect::<Vec<_>>();
+    let mut permits = Vec::new();
+    for name in ["a", "b", "c", "d", "e", "f"] {
+        permits.push(on_behalf_of(&accounts.of(name), all).await);
+    }
+    assert_eq!(permits.iter().map(Vec::len).collect::<Vec<_>>(), [64, 2, 2, 2, 2, 0]);
+    permits.clear();
+    assert_eq!(all().len(), 64);
 }

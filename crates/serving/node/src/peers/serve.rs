@@ -44,7 +44,7 @@ use super::ticker::AlignedTicker;
 /// Requests of one stream that may be in progress at once.
 const REQUESTS_MAX: usize = 8_192;
 /// Requests that each range may have beyond that, so that a busy range cannot keep others out.
-const EXTRA_REQUESTS_MAX: usize = 32;
+const EXTRA_REQUESTS_MAX: usize = REQUESTS_MAX / 32;
 /// Size limit of the response to a forwarded operation. The margin is for the fields of its frame.
 const RESPONSE_BYTES_MAX: usize = PEER_MESSAGE_BYTES_MAX - 4096;
 /// Frames that are read in one poll, before responses are sent.

@@ -18,12 +18,13 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use holdfast_gateway::api::{ApiError, Header, Observer, Operation, WatchItem};
 use holdfast_kv::RevisionEvents;
+use holdfast_runtime::account::SharedPermit;
 use holdfast_runtime::account::{RequestMemory, ResponseFlow, StreamGate, checkpoint};
 use holdfast_runtime::request::{Panicked, contain};
 use holdfast_runtime::{interval, spawn};
 use serde::Serialize;
 use serde_json::json;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::cursor::Cursor;
@@ -97,7 +98,7 @@ struct EventStream {
     source: Source,
     chunks: Chunks,
     /// One of the node's limited permits for requests that wait.
-    _permit: OwnedSemaphorePermit,
+    _permit: SharedPermit,
     _counted: Counted,
 }
 

@@ -316,6 +316,14 @@ impl Gateway {
             || self.shared.authorizer.has_user(&call.identity, keyspace)
     }
 
+    /// Moves the calling request to the account of `keyspace`, if its caller may use that. Every
+    /// operation does so by itself; this is for a request that takes a permit before its operation.
+    pub fn enter_account(&self, call: &CallContext, keyspace: &str) {
+        if self.may_know_of(call, keyspace) {
+            self.services.admission.enter_account(keyspace);
+        }
+    }
+
     /// Waits to reserve `bytes` for a response of the calling request that takes several reads, or
     /// as many as the node allows. Keep the result until the response has been sent.
     ///

@@ -122,7 +122,7 @@ impl Router {
                     .await
             }
             Destination::Remote(node) => {
-                let _permit = self.forwarded_waits.try_acquire().map_err(|_| too_many_waits())?;
+                let _permit = self.forwarded_waits.try_acquire().ok_or_else(too_many_waits)?;
                 let work = Work::LockWait(command.to_bytes());
                 let response = self.send(call, target.range, node, work).await;
                 *is_queued |= response.as_ref().is_ok_and(messages::stays_queued);

@@ -49,11 +49,11 @@ use holdfast_env::Entropy;
 use holdfast_kv as kv;
 use holdfast_model::{NodeId, RangeId, ReplicaRole, millis};
 use holdfast_replica::{Replica, ReplicationState, Role};
+use holdfast_runtime::account::SharedLimit;
 use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{Deadline, out_of_line};
 use holdfast_wire::peer::v1 as peer;
 use holdfast_wire::peer::v1::forward_request::Work;
-use tokio::sync::Semaphore;
 
 use crate::auth::Identity;
 use crate::convert;
@@ -109,7 +109,7 @@ pub(crate) struct Router {
     /// over the name of its keyspace.
     refresher: Arc<MapRefresher>,
     /// One permit for each wait for a lock that is forwarded to another node.
-    forwarded_waits: Arc<Semaphore>,
+    forwarded_waits: SharedLimit,
 }
 
 /// The node that serves an attempt.
@@ -128,7 +128,7 @@ impl Router {
     ) -> Self {
         let (forward, entropy) = (parts.forward.clone(), parts.entropy.clone());
         let (seen, leaderless) = (Arc::default(), Arc::default());
-        let forwarded_waits = Arc::new(Semaphore::new(lock_wait::FORWARDED_WAITS_MAX));
+        let forwarded_waits = SharedLimit::new(lock_wait::FORWARDED_WAITS_MAX);
         Self {
             topology,
             validator,

@@ -49,7 +49,8 @@ const POOLS: usize = 7;
 pub enum MemoryPool {
     /// Requests in flight, and their messages. The excess is refused.
     Requests,
-    /// Open watches and their streams. The excess is refused.
+    /// Open watches and their streams. The excess is refused. Operators size it for a number of
+    /// watches, so one client may use all of it, as with a [`SharedLimit`](super::SharedLimit).
     Watches,
     /// Single responses, until they are written.
     Responses,
@@ -308,6 +309,9 @@ impl Holder {
     fn headroom(&self, own_bytes: usize) -> usize {
         let [node, keyspace, _] = self.held().map(|bytes| bytes.saturating_sub(own_bytes));
         let bytes_max = self.pool().bytes_max;
+        if self.pool == MemoryPool::Watches {
+            return super::limit::headroom(bytes_max, node, keyspace);
+        }
         let free = (bytes_max - bytes_max / 8).saturating_sub(node);
         // The largest `x` with `keyspace + x <= 8 * (free - x)`.
         let shared = free.saturating_mul(8).saturating_sub(keyspace) / 9;
@@ -319,7 +323,8 @@ impl Holder {
     /// excess only waits, a connection needs no more than keeps its socket busy.
     fn connection_share(&self, headroom: usize) -> usize {
         match self.pool {
-            MemoryPool::Requests | MemoryPool::Watches => headroom.saturating_mul(8),
+            MemoryPool::Watches => usize::MAX,
+            MemoryPool::Requests => headroom.saturating_mul(8),
             MemoryPool::Pages | MemoryPool::Assembly | MemoryPool::Proposals => headroom,
             MemoryPool::Responses | MemoryPool::Events => headroom / 4,
         }

@@ -37,7 +37,7 @@ fn unread(accounts: &Accounts, keyspace: &str, connection: &ConnectionMemory) ->
 fn one_keyspace_gets_most_of_a_pool_and_four_greedy_ones_leave_some() {
     let accounts = accounts(288 * MIB);
     let fill = |keyspace: &str| {
-        let mut charge = accounts.of(keyspace).charge(MemoryPool::Watches);
+        let mut charge = accounts.of(keyspace).charge(MemoryPool::Requests);
         while charge.try_grow(MIB).is_ok() {}
         charge
     };
@@ -45,7 +45,7 @@ fn one_keyspace_gets_most_of_a_pool_and_four_greedy_ones_leave_some() {
     assert_eq!(held.each_ref().map(|charge| charge.bytes() / MIB), [224, 24, 9, 9, 9]);
     assert_eq!(accounts.of("a").usage().memory_bytes, 224 << 20);
     drop(held);
-    assert_eq!(accounts.memory_bytes(MemoryPool::Watches), 0);
+    assert_eq!(accounts.memory_bytes(MemoryPool::Requests), 0);
 }
 
 #[tokio::test(start_paused = true)]
