@@ -10,7 +10,7 @@ use holdfast_wire::etcd::etcdserverpb::response_op::Response as Part;
 use holdfast_wire::etcd::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
 use tonic::Request;
 
-use super::harness::{PATIENCE, Running, all, keys, put, put_request, range, soon};
+use super::harness::{Running, all, keys, put, put_request, range, soon};
 
 pub fn step(step: Step) -> RequestOp {
     RequestOp { request: Some(step) }
@@ -65,7 +65,7 @@ async fn a_range_is_read_in_parts_while_other_answers_take_the_room_for_single_r
         put(&mut kv, key, &"x".repeat(500_000)).await;
     }
     let gateway = running.node.gateway();
-    let mut others = gateway.accounts().of("default").charge(MemoryPool::Responses);
+    let mut others = gateway.accounts().of("etcd").charge(MemoryPool::Responses);
     others.resize(1 << 40);
     let found = range(&mut kv, all()).await;
     assert_eq!((keys(&found), found.count, found.more), (names.to_vec(), 3, false));
@@ -82,9 +82,9 @@ async fn a_transaction_that_reads_much_is_answered_once_there_is_room() {
         put(&mut kv, key, &"x".repeat(500_000)).await;
     }
     let reads = || TxnRequest { success: vec![step(Step::RequestRange(all()))], ..<_>::default() };
-    let mut small = gateway.accounts().of("default").charge(MemoryPool::Responses);
+    let mut small = gateway.accounts().of("etcd").charge(MemoryPool::Responses);
     small.resize(1 << 40);
-    let mut large = gateway.accounts().of("default").charge(MemoryPool::Assembly);
+    let mut large = gateway.accounts().of("etcd").charge(MemoryPool::Assembly);
     large.resize(1 << 40);
     let mut late = Request::new(reads());
     late.set_timeout(Duration::from_millis(300));

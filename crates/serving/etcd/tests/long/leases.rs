@@ -185,7 +185,7 @@ async fn a_list_that_takes_several_reads_waits_until_other_large_answers_were_se
         let granted = join_all(some.iter().map(|id| gateway.grant(&call, grant(id)))).await;
         assert!(granted.iter().all(Result::is_ok), "{granted:?}");
     }
-    let mut others = gateway.accounts().of("default").charge(MemoryPool::Assembly);
+    let mut others = gateway.accounts().of("etcd").charge(MemoryPool::Assembly);
     others.resize(1 << 40);
     let mut late = Request::new(LeaseLeasesRequest {});
     late.set_timeout(Duration::from_millis(300));
