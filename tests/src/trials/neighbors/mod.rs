@@ -49,7 +49,7 @@ const BUDGETS: [(&str, u64, u64); 6] = [
     ("engine.index_bytes", 16, 1),
     ("engine.memtable_budget_bytes", 32, 1),
     ("journal.cache_bytes", 16, 1),
-    ("admission.node_bytes_max", 32, 5),
+    ("admission.node_bytes_max", 32, 6),
     ("admission.watch_bytes_max", 128, 1),
 ];
 /// Size of each disk, of which an idle journal takes 204 MiB. Writers can fill the rest in a run.
