@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::StreamExt;
-use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use holdfast_runtime::net::Net;
 use holdfast_tests::trials::writing_during;
@@ -74,16 +73,9 @@ fn a_tenant_at_its_limits_gets_clear_errors_and_its_neighbour_none() {
                 .await
                 .context("a closed connection frees its place")?;
             put_until(&first, "database space exceeded").await?;
-            fleet.cli.json_async("tenant alter greedy --quota 1GiB --rate 1").await?;
-            // More puts than the rate allows before their deadline.
-            let puts =
-                (0..20).map(async |_| KvClient::new(first.channel()).put(put("k", "")).await);
-            until(async || {
-                let mut refusals = join_all(puts.clone()).await.into_iter().filter_map(Result::err);
-                ensure!(refusals.any(|status| status.message().contains("too many requests")));
-                Ok(())
-            })
-            .await
+            // After one put, the next would have to wait beyond its deadline.
+            fleet.cli.json_async("tenant alter greedy --quota 1GiB --rate-bytes 1").await?;
+            put_until(&first, "too many requests").await
         };
         writing_during(cluster, &modest, excesses).await.map(drop)
     });
