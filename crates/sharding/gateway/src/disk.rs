@@ -14,6 +14,7 @@ use holdfast_runtime::account::Account;
 use holdfast_runtime::request::RequestId;
 use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{BoxFuture, CallerInterest, Deadline, Pool, PoolError, Priority, Workers};
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::errors::ApiError;
 use crate::keyed_semaphore::KeyedSemaphore;
@@ -21,8 +22,12 @@ use crate::keyed_semaphore::KeyedSemaphore;
 /// Threads for lookups, per reactor: they wait for the disk most of the time, and a disk serves
 /// many reads at once.
 const LOOKUP_THREADS_PER_REACTOR: usize = 8;
-/// Threads for scans, per reactor. They mostly need CPU time, so this is one per core by default.
+/// Concurrent scans of one keyspace, per reactor. They mostly need CPU time, so this is one per
+/// core by default.
 const SCAN_THREADS_PER_REACTOR: usize = 2;
+/// Keyspaces that can run all their scans at the same time. A scan can take a minute and cannot be
+/// preempted, so one keyspace must not occupy all threads.
+const SCANNING_KEYSPACES: usize = 4;
 /// Minimum number of threads for each kind of read, so that a few long ones delay no others.
 const THREADS_MIN: usize = 4;
 /// Maximum number of threads for one kind of read.
@@ -35,7 +40,7 @@ pub const READS_MAX: usize = 4_096;
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// The kind of a read, which selects its thread pool.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ReadKind {
     /// Looks up single records.
     Lookup,
@@ -53,9 +58,9 @@ pub struct DiskReader {
     lookups: Pool,
     scans: Pool,
     full_scans: Pool,
-    /// One permit for each account. A full scan can take a minute, so the other threads must stay
-    /// free for other keyspaces.
-    full_scan_permits: KeyedSemaphore<Option<String>, 1>,
+    /// Limits each keyspace to `scans_max` scans and one full scan at a time.
+    permits: KeyedSemaphore<(ReadKind, Option<String>)>,
+    scans_max: usize,
     backups: Pool,
 }
 
@@ -67,11 +72,13 @@ impl DiskReader {
     pub fn start(workers: &Workers, reactors: usize) -> io::Result<Self> {
         let threads = |each: usize| (each * reactors).clamp(THREADS_MIN, THREADS_MAX);
         let low = Priority::Background;
+        let scans_max = threads(SCAN_THREADS_PER_REACTOR);
         Ok(Self {
             lookups: workers.pool("reads", threads(LOOKUP_THREADS_PER_REACTOR), READS_MAX)?,
-            scans: workers.pool("scans", threads(SCAN_THREADS_PER_REACTOR), READS_MAX)?,
-            full_scans: workers.pool("counts", THREADS_MIN, READS_MAX)?,
-            full_scan_permits: KeyedSemaphore::default(),
+            scans: workers.pool("scans", SCANNING_KEYSPACES * scans_max, READS_MAX)?,
+            full_scans: workers.pool("counts", SCANNING_KEYSPACES, READS_MAX)?,
+            permits: KeyedSemaphore::default(),
+            scans_max,
             backups: workers.pool_with_priority("backups", low, BACKUP_THREADS, READS_MAX)?,
         })
     }
@@ -83,7 +90,8 @@ impl DiskReader {
             lookups: pool.clone(),
             scans: pool.clone(),
             full_scans: pool.clone(),
-            full_scan_permits: KeyedSemaphore::default(),
+            permits: KeyedSemaphore::default(),
+            scans_max: THREADS_MIN,
             backups: pool,
         }
     }
@@ -113,6 +121,18 @@ impl DiskReader {
         }
     }
 
+    /// Waits until the calling task's keyspace may start another read of this kind.
+    async fn acquire_permit(&self, kind: ReadKind) -> Option<OwnedSemaphorePermit> {
+        let permits = match kind {
+            ReadKind::Scan => self.scans_max,
+            ReadKind::FullScan => 1,
+            ReadKind::Lookup | ReadKind::Backup => return None,
+        };
+        let keyspace = Account::current().map(|account| account.keyspace().to_owned());
+        // The semaphore is never closed.
+        self.permits.semaphore((kind, keyspace), permits).acquire_owned().await.ok()
+    }
+
     /// Runs `job` on `reader` in a thread that may wait for the disk, until `deadline` at most.
     ///
     /// The future is boxed, because most reads are served from memory and would otherwise grow by
@@ -131,12 +151,7 @@ impl DiskReader {
         let reader = reader.clone();
         let read = async move {
             let _wait = stages::wait(Stage::Read);
-            let permit = if kind == ReadKind::FullScan {
-                let keyspace = Account::current().map(|account| account.keyspace().to_owned());
-                self.full_scan_permits.take(keyspace).await
-            } else {
-                None
-            };
+            let permit = self.acquire_permit(kind).await;
             let job = move |wanted: &CallerInterest| {
                 let _held_until_the_end = permit;
                 let wanted = wanted.clone();
@@ -183,7 +198,7 @@ mod tests {
         let pools = DiskReader::start(&Workers::Threads, 3).unwrap();
         let kinds = [
             (ReadKind::Lookup, 24),
-            (ReadKind::Scan, 6),
+            (ReadKind::Scan, 24),
             (ReadKind::FullScan, 4),
             (ReadKind::Backup, 2),
         ];
