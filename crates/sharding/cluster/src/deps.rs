@@ -471,7 +471,7 @@ pub trait PeerTransport: Send + Sync + 'static {
     fn publish_sizes(&self, sizes: Vec<RangeSize>);
 
     /// The keyspaces that have to yield disk space on the other nodes that respond.
-    fn over_quota(&self) -> Vec<OverQuota>;
+    fn over_quota(&self) -> Vec<(NodeId, OverQuota)>;
 
     /// Sets the keyspaces that have to yield disk space here, which the other nodes get with this
     /// node's next ping.

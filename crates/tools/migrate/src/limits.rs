@@ -49,6 +49,12 @@ pub fn size(version: &KeyVersion) -> usize {
     version.key.len() + version.value.len()
 }
 
+/// Returns the lower of the quotas on live and on retained bytes, both of which limit live data.
+pub fn lowest_byte_quota(settings: &Keyspace) -> Option<u64> {
+    let retained_bytes = settings.request_limits().retained_bytes.unwrap_or(0);
+    [settings.quota_bytes, retained_bytes].into_iter().filter(|quota| *quota > 0).min()
+}
+
 impl Violations {
     pub fn version(&mut self, version: &KeyVersion) {
         let what = |part| {
@@ -111,9 +117,9 @@ impl Violations {
     }
 
     pub fn quota(&mut self, usage: Usage, settings: &Keyspace) {
-        if settings.quota_bytes > 0 {
+        if let Some(quota_bytes) = lowest_byte_quota(settings) {
             let what = || "size of all keys and values (the quota of the keyspace)".into();
-            self.at_most(usage.bytes, settings.quota_bytes, what);
+            self.at_most(usage.bytes, quota_bytes, what);
         }
         if let Some(keys_max) = settings.limits.and_then(|limits| limits.keys).filter(|n| *n > 0) {
             self.at_most(usage.keys, keys_max, || "number of keys in the keyspace".into());

@@ -8,6 +8,8 @@ use holdfast_model::limits::{
 };
 use holdfast_wire::v1::Keyspace;
 
+use crate::limits::lowest_byte_quota;
+
 /// The default of both etcd's `--max-request-bytes` and Holdfast's `etcd.request_bytes_max`.
 pub const REQUEST_BYTES_DEFAULT: u64 = 1_536 << 10;
 /// The key with which the API servers of Kubernetes coordinate their compactions.
@@ -74,14 +76,22 @@ impl SourceSettings {
 
     fn quota(&self, keyspace: &Keyspace) -> Difference {
         let Self { quota_bytes, used_bytes, .. } = *self;
-        let limit = Some(keyspace.quota_bytes).filter(|limit| *limit > 0)?;
+        let limit = lowest_byte_quota(keyspace)?;
         let (fact, wanted) = if is_nearly_full(used_bytes, limit) {
             (format!("uses {used_bytes}"), quota_bytes.max(used_bytes.saturating_mul(2)))
         } else {
             (format!("has a quota of {quota_bytes}"), quota_bytes)
         };
         let problem = format!("etcd {fact} bytes, and the quota of the keyspace is {limit};");
-        (wanted > limit).then(|| (problem, format!("--quota {}MiB", wanted.div_ceil(1 << 20))))
+        // Equal quotas change together.
+        let retained = keyspace.request_limits().retained_bytes;
+        let retained = retained.filter(|bytes| *bytes != keyspace.quota_bytes).unwrap_or(0);
+        let flags: Vec<_> = [("--quota", keyspace.quota_bytes), ("--quota-retained", retained)]
+            .into_iter()
+            .filter(|(_, quota)| (1..wanted).contains(quota))
+            .map(|(flag, _)| format!("{flag} {}MiB", wanted.div_ceil(1 << 20)))
+            .collect();
+        (wanted > limit).then(|| (problem, flags.join(" ")))
     }
 
     fn key_quota(&self, keyspace: &Keyspace) -> Difference {

@@ -176,7 +176,7 @@ fn retained_bytes_survive_splits_and_restarts_and_an_automatic_history_is_shorte
 }
 
 #[test]
-fn low_space_on_any_disk_rejects_only_the_keyspace_above_its_quota() {
+fn low_space_on_a_majority_of_disks_rejects_only_the_keyspace_above_its_quota() {
     play(Options { faults: vec![FaultKind::DiskFull], ..light() }, |stage| {
         create_side(stage, 1, |admin| admin.quota(20_000))?;
         set_history(stage, History::Manual)?;
@@ -184,20 +184,27 @@ fn low_space_on_any_disk_rejects_only_the_keyspace_above_its_quota() {
         expect_put(stage, None)?;
         let low = stage.cluster.node(0).unwrap().config().disk.recover_above_bytes / 8 * 9;
         for machine in 0..stage.cluster.nodes() {
+            let next = (machine + 1) % stage.cluster.nodes();
             stage.cluster.leave_space(machine, low);
+            stage.wait(3 * SECOND)?;
+            expect_put(stage, None)?;
+            stage.cluster.leave_space(next, low);
             stage.wait(3 * SECOND)?;
             expect_put(stage, Some("while disk space is low"))?;
             stage.ask(async |client| drop(client.put("quiet", "v").await.unwrap()))?;
             stage.cluster.disk(machine).set_capacity(None);
             stage.wait(3 * SECOND)?;
             expect_put(stage, None)?;
+            stage.cluster.disk(next).set_capacity(None);
         }
         stage.cluster.leave_space(0, low);
+        stage.cluster.leave_space(1, low);
         set_history(stage, History::Revisions(1_000_000))?;
         stage.wait(3 * SECOND)?;
         set_history(stage, History::Manual)?;
         expect_put(stage, None)?;
         stage.cluster.disk(0).set_capacity(None);
+        stage.cluster.disk(1).set_capacity(None);
         Ok(())
     });
 }

@@ -5,6 +5,7 @@ use std::cell::Cell;
 use futures_util::future::join_all;
 use holdfast_client::{Client, KeyspaceLimits, ReadLevel};
 use holdfast_runtime::{Deadline, sleep};
+use holdfast_testkit::sim::{FaultKind, LinkState, Options};
 
 use crate::splits::{SECOND, SIDE, create_side, light, play};
 
@@ -39,6 +40,33 @@ fn keyspace_gets_its_rate_once_at_all_replicas_and_at_one_range() {
             [reads, throughput(async || drop(client.put("k", "v").await.unwrap())).await]
         })?;
         assert!(rates.iter().all(|rate| rate.abs_diff(RATE) <= RATE / 10), "{rates:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn follower_read_keeps_its_maximum_staleness_while_it_waits_for_the_rate() {
+    /// Returns whether each of many simultaneous reads that succeed does so within three seconds.
+    async fn read(client: Client, count: usize) -> Vec<bool> {
+        let client = client.keyspace(SIDE).with_read_level(ReadLevel::Follower);
+        let limit = Deadline::after(3 * SECOND);
+        let reads = (0..count).map(async |_| {
+            client.get("k").max_staleness(3 * SECOND).await.ok().map(|_| !limit.has_passed())
+        });
+        join_all(reads).await.into_iter().flatten().collect()
+    }
+    play(Options { faults: vec![FaultKind::Isolate], ..light() }, |stage| {
+        create_side(stage, 1, |admin| {
+            admin.limits(KeyspaceLimits { operations_per_second: 6, ..<_>::default() })
+        })?;
+        stage.wait(2 * SECOND)?;
+        stage.ask(async |client| read(client, 3).await)?;
+        // From here on, no replica can prove that its data is recent.
+        stage.cluster.set_links(&[0], &[1, 2], LinkState::Cut);
+        stage.cluster.set_links(&[1], &[2], LinkState::Cut);
+        let in_time = stage.ask(async |client| read(client, 60).await)?;
+        assert!(!in_time.is_empty() && !in_time.contains(&false), "{in_time:?}");
+        stage.cluster.repair_links();
         Ok(())
     });
 }

@@ -210,9 +210,10 @@ impl Service {
         let errors = no_leader.into_iter().chain(alarms.iter().map(alarm_text)).collect();
         let replica = self.gateway.member_figures(&context.keyspace).unwrap_or_default();
         let usage = keyspace.usage.unwrap_or_default();
-        let (bytes, quota) = replica.database_size(usage.quota_bytes, usage.quota_retained_bytes);
+        let room_bytes = self.gateway.disk_figures().room_bytes;
+        let (bytes, quota) = usage.database_size(&replica, room_bytes);
         // Without a quota: the size at which writes are rejected if nothing else fills the disk.
-        let quota = quota.unwrap_or(bytes.saturating_add(self.gateway.disk_figures().room_bytes));
+        let quota = quota.unwrap_or(bytes.saturating_add(room_bytes));
         let [bytes, quota] = [bytes, quota].map(|size| i64::try_from(size).unwrap_or(i64::MAX));
         Ok(StatusResponse {
             header: Some(self.response_builder(context).header(&header)),

@@ -85,8 +85,8 @@ pub(crate) fn render(gateway: &Gateway, options: &Options, scope: &Scope) -> Str
             is_member = true;
             links.extend(member.peers.keys().filter_map(|node| host.links.get_key_value(node)));
             replication(&mut page, &labels, member);
-            let quota_retained = map.request_limits(keyspace.id).retained_bytes.unwrap_or(0);
-            let size = member.database_size(keyspace.quota_bytes, quota_retained);
+            let usage = gateway.keyspace_status(&keyspace.name).usage.unwrap_or_default();
+            let size = usage.database_size(member, gateway.disk_figures().room_bytes);
             storage(&mut page, &labels, member, size);
         }
         let activity = gateway.activities().get(keyspace.id).unwrap_or_default();

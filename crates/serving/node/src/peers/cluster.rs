@@ -138,7 +138,7 @@ impl PeerTransport for Transport {
         self.publish_sizes(sizes);
     }
 
-    fn over_quota(&self) -> Vec<OverQuota> {
+    fn over_quota(&self) -> Vec<(NodeId, OverQuota)> {
         self.over_quota()
     }
 

@@ -203,7 +203,7 @@ impl PeerTransport for Network {
         is_reached() -> bool;
         sizes() -> BTreeMap<RangeId, wire::RangeSize>;
         publish_sizes(Vec<wire::RangeSize>);
-        over_quota() -> Vec<wire::OverQuota>;
+        over_quota() -> Vec<(NodeId, wire::OverQuota)>;
         publish_over_quota(Vec<wire::OverQuota>);
         bootstrap(&str, wire::FoundRequest) -> PendingResponse<wire::FoundResponse>;
         report(NodeId, wire::ReportRequest) -> PendingResponse<wire::NodeReport>;

@@ -207,7 +207,7 @@ impl Kv for RangeZero {
         request: Get,
     ) -> ApiFuture<'a, ApiResponse<GetResult>> {
         let entry = self.entries.lock().get(&request.key).cloned().map(|one| self.counted(one));
-        let value = GetResult { entry, now_ms: 0, staleness: None, held: None };
+        let value = GetResult { entry, now_ms: 0, staleness: None };
         ready(Ok(ApiResponse { header: Header::default(), value })).boxed()
     }
 

@@ -22,7 +22,7 @@ mod marks;
 mod sizes;
 
 use std::cell::LazyCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,14 +30,14 @@ use arc_swap::ArcSwap;
 use holdfast_env::lock::Mutex;
 use holdfast_gateway::api::Usage;
 use holdfast_model::{
-    ClusterMap, History, KeyspaceDescriptor, KeyspaceId, KeyspaceLimits, RangeId,
+    ClusterMap, History, KeyspaceDescriptor, KeyspaceId, KeyspaceLimits, NodeId, RangeId,
 };
-use holdfast_replica::HostedReplica;
 use holdfast_runtime::Deadline;
 
 use self::disk::{DiskForecast, Occupant};
 use self::sizes::{LocalSize, SizeSources, SpanSizes};
 use crate::shared::Context;
+use crate::shared::voters::voters_of;
 
 pub(crate) use count::LiveDataCounter;
 
@@ -57,6 +57,15 @@ pub struct LimitedKeyspace {
 /// Usage of the keyspaces with a quota.
 type Usages = BTreeMap<KeyspaceId, Usage>;
 
+/// The effect of low disk space on a keyspace above its quota. Each includes the previous ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Pressure {
+    /// Its replicas on this node remove dead data soon, which clients do not notice.
+    ReclaimsSpace,
+    ShortensHistory,
+    RejectsWrites,
+}
+
 /// The usage of keyspaces, and the refusal of writes that add data.
 pub struct Quotas {
     context: Arc<Context>,
@@ -66,8 +75,8 @@ pub struct Quotas {
     sizes: ArcSwap<BTreeMap<KeyspaceId, SpanSizes>>,
     /// Held while keyspaces are measured and the ranges are told to reject or accept writes.
     measuring: Mutex<()>,
-    /// The keyspaces that have to yield space on any node's disk, and whether each rejects writes.
-    over_quota: ArcSwap<BTreeMap<KeyspaceId, bool>>,
+    /// The keyspaces that have to yield disk space.
+    over_quota: ArcSwap<BTreeMap<KeyspaceId, Pressure>>,
     /// Locked only by rounds, which share this service with requests.
     round_state: Mutex<RoundState>,
 }
@@ -142,8 +151,8 @@ impl Quotas {
         }
     }
 
-    /// Publishes the keyspaces that have to yield space on this node's disk, and adds those of the
-    /// other nodes. Returns whether the result has changed.
+    /// Publishes the keyspaces that have to yield space on this node's disk, and combines them with
+    /// those of the other nodes. Returns whether the result has changed.
     fn find_over_quota(&self, forecast: &mut DiskForecast) -> bool {
         let (hosted, usages) = (self.context.registry.hosted(), self.usages.load());
         let mut occupants = BTreeMap::new();
@@ -158,13 +167,37 @@ impl Quotas {
             }
         }
         let occupants: Vec<_> = occupants.into_values().collect();
-        let own = forecast.over_quota(&self.context.registry.disk_status(), &occupants);
-        let mut all = BTreeMap::new();
-        for one in own.iter().chain(&self.context.transport.over_quota()) {
-            *all.entry(KeyspaceId(one.keyspace_id)).or_default() |= one.rejects_writes;
+        let (disk, now) = (self.context.registry.disk_status(), self.context.clock.monotonic());
+        let own = forecast.over_quota(&disk, &occupants, now);
+        let mut all: BTreeMap<_, _> =
+            own.iter().map(|one| (KeyspaceId(one.keyspace_id), Pressure::ReclaimsSpace)).collect();
+        let mut claims = self.context.transport.over_quota();
+        claims.extend(own.iter().map(|one| (self.context.own.id(), *one)));
+        let mut claimants = BTreeMap::<_, BTreeSet<NodeId>>::new();
+        for (node, claim) in claims {
+            let rejection = claim.rejects_writes.then_some(Pressure::RejectsWrites);
+            for pressure in rejection.into_iter().chain([Pressure::ShortensHistory]) {
+                claimants
+                    .entry((KeyspaceId(claim.keyspace_id), pressure))
+                    .or_default()
+                    .insert(node);
+            }
         }
+        claimants.retain(|(keyspace, _), nodes| self.needs_any_of(*keyspace, nodes));
+        // The highest pressure on a keyspace comes last.
+        all.extend(claimants.into_keys());
         self.context.transport.publish_over_quota(own);
         *self.over_quota.swap(Arc::new(all.clone())) != all
+    }
+
+    /// Whether a range of `keyspace` has no majority with disk space without its voters on `nodes`.
+    fn needs_any_of(&self, keyspace: KeyspaceId, nodes: &BTreeSet<NodeId>) -> bool {
+        let map = self.context.map.load();
+        let ranges = map.keyspace_with_id(keyspace).and_then(|one| map.ranges_of(&one.name).ok());
+        ranges.into_iter().flatten().map(voters_of).any(|voters| {
+            !voters.is_disjoint(nodes)
+                && !self.context.fitness.has_disk_space_without(voters.into_iter(), nodes)
+        })
     }
 
     /// Records in each keyspace's account what its replicas on this node retain. Without a quota
@@ -236,7 +269,7 @@ impl Quotas {
             quota_retained_bytes: map.request_limits(keyspace.id).retained_bytes.unwrap_or(0),
             retained_bytes: size.bytes(),
             compactable_bytes: if is_automatic { size.history_bytes } else { 0 },
-            crowds_disk: self.over_quota.load().get(&keyspace.id) == Some(&true),
+            crowds_disk: self.pressure(keyspace.id) == Some(Pressure::RejectsWrites),
         };
         (usage, sizes)
     }
@@ -251,8 +284,8 @@ impl Quotas {
         })
     }
 
-    fn yields_disk_space(&self, hosted: &HostedReplica) -> bool {
-        self.over_quota.load().contains_key(&hosted.range.keyspace)
+    fn pressure(&self, keyspace: KeyspaceId) -> Option<Pressure> {
+        self.over_quota.load().get(&keyspace).copied()
     }
 
     /// Logs the keyspaces that have reached their quota, or are below it again.
@@ -285,7 +318,7 @@ impl Quotas {
                 let usage = usages.get(&hosted.range.keyspace);
                 let is_used_up = usage.is_some_and(Usage::is_used_up);
                 // Refused writes no longer trigger the compactions that remove dead data.
-                hosted.want_space(is_used_up || self.yields_disk_space(hosted));
+                hosted.want_space(is_used_up || self.pressure(hosted.range.keyspace).is_some());
                 // A keyspace may have been above its quota when it was backed up.
                 let is_limited = is_used_up && !hosted.replica.reader().is_suspended();
                 let has_room = || !is_limited && self.context.fitness.has_disk_space_for(hosted);

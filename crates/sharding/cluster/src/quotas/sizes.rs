@@ -76,6 +76,13 @@ impl SpanSizes {
         self.sum(Span::ALL, &spans).0
     }
 
+    /// Returns the size of the history of each span; `None` until all are counted. Until then, a
+    /// span has the size of its files as live data, but no keys.
+    pub(super) fn histories(&self) -> Option<Vec<u64>> {
+        let is_counted = |size: &RetainedData| size.live.keys > 0 || size.live.bytes == 0;
+        self.0.values().map(|size| is_counted(size).then_some(size.history_bytes)).collect()
+    }
+
     /// Records the size of `range`: that of a current local voter, or else its leader's report.
     fn note(&mut self, range: &RangeDescriptor, sources: &SizeSources<'_>) {
         let local = (sources.local)(range.id);
@@ -205,6 +212,23 @@ mod tests {
                 assert_eq!(sizes.0.len(), 2);
                 assert_eq!(keys(&mut sizes, &before, [whole, None], [None; 2]), 100, "undone");
             }
+        }
+    }
+
+    #[test]
+    fn histories_are_unknown_until_a_range_led_elsewhere_is_counted() {
+        let (lower, upper) = Span::ALL.halves().unwrap();
+        let map = [range(PARENT, lower, None), range(CHILD, upper, None)];
+        let mut files = voter(upper, 0);
+        files.size.live.bytes = 1 << 30;
+        let mut sizes = SpanSizes::default();
+        for (reported, histories) in [(files, None), (voter(upper, 0), Some(vec![30, 0]))] {
+            let sources = SizeSources {
+                local: &|range| (range == PARENT).then(|| voter(lower, 10)),
+                reported: &|range| Some(reported.report(range)),
+            };
+            sizes.measure(&map.each_ref(), &sources);
+            assert_eq!(sizes.histories(), histories);
         }
     }
 

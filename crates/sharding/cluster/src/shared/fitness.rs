@@ -259,7 +259,17 @@ impl NodeFitness {
 
     /// Whether a range with voters on `nodes` has the disk space for writes.
     pub(crate) fn has_disk_space_on(&self, nodes: impl Iterator<Item = NodeId>) -> bool {
-        let voters = nodes.map(|node| (self.space_level(node), self.deps.transport.is_away(node)));
+        self.has_disk_space_without(nodes, &BTreeSet::new())
+    }
+
+    /// Like [`NodeFitness::has_disk_space_on`], if the disks of the nodes `low` count as full.
+    pub(crate) fn has_disk_space_without(
+        &self,
+        nodes: impl Iterator<Item = NodeId>,
+        low: &BTreeSet<NodeId>,
+    ) -> bool {
+        let level = |node| if low.contains(&node) { Room::None } else { self.space_level(node) };
+        let voters = nodes.map(|node| (level(node), self.deps.transport.is_away(node)));
         has_majority_with_space(&voters.collect::<Vec<_>>())
     }
 }

@@ -119,7 +119,7 @@ struct Observation {
     /// The sizes of ranges led elsewhere, of keyspaces with a quota.
     sizes: BTreeMap<RangeId, RangeSize>,
     /// The keyspaces that have to yield space on the disks of other nodes.
-    over_quota: Vec<OverQuota>,
+    over_quota: Vec<(NodeId, OverQuota)>,
 }
 
 /// Decides after each poll whether a round is due.

@@ -7,7 +7,8 @@
 //!    (`check_not_suspended`): a range rejects clients while data is imported into it. At the end
 //!    of an import from etcd (`cutover`), the read first waits for the suspension to end.
 //! 3. Waits for the rate limit (`budget`) of its keyspace. This comes late, so that only permitted
-//!    reads use the limit, and so that a response is charged soon after its admission.
+//!    reads use the limit, and so that a response is charged soon after its admission. A
+//!    follower read that has waited repeats step 1, because its staleness bound has aged.
 //! 4. Waits while a transaction across ranges has a lock (*claim*) on `alice`.
 //! 5. Reads at one *point*, a revision and a time: from the cache, or else on a disk thread.
 //! 6. Charges the response to the budget, and repeats the checks of epoch and suspension.
@@ -22,7 +23,7 @@ use holdfast_kv as kv;
 use holdfast_kv::command::EtcdOperation;
 use holdfast_model::limits::{REQUEST_BYTES_MAX, SCAN_PAGE_BYTES_MAX};
 use holdfast_model::{LeaseId, RangeId, Revision};
-use holdfast_replica::{ReadError, ReadRequest, Replica};
+use holdfast_replica::{ReadError, ReadRequest, ReadView, Replica};
 use holdfast_runtime::Deadline;
 use holdfast_runtime::stages;
 
@@ -81,16 +82,14 @@ impl Executor {
             error = abort => return Err(error),
         };
         let range = replica.options().range;
-        let view = confirmed.map_err(|error| self.read_error(range, error, spec))?;
+        let mut view = confirmed.map_err(|error| self.read_error(range, error, spec))?;
         let epoch = check_epoch(replica, spec.epoch)?;
         if view.reader.is_corrupt() && !query.is_about_users() {
             return Err(ApiError::Corrupt);
         }
         check_not_suspended(replica, query)?;
         let header = Header { term: view.term, epoch, ..self.topology.header_of(replica) };
-        let bound = view.staleness.filter(|_| spec.level == ReadLevel::Follower);
-        let staleness = bound.map(|it| Staleness { bound: it.bound, clock_based: it.clock_based });
-        let result = self.serve_authorized(replica, who, spec, query, deadline).await;
+        let result = self.serve_authorized(replica, who, spec, query, &request, &mut view).await;
         // After a split, the engine may have dropped keys of the upper half during the read.
         check_epoch(replica, epoch)?;
         let result = result?;
@@ -100,6 +99,8 @@ impl Executor {
         if let QueryResult::Etcd(Err(refusal)) = &reply {
             return Err(refused(refusal));
         }
+        let bound = view.staleness.filter(|_| spec.level == ReadLevel::Follower);
+        let staleness = bound.map(|it| Staleness { bound: it.bound, clock_based: it.clock_based });
         let now_ms = replica.range_time_ms();
         adjust_expiries(&mut reply, point, now_ms);
         self.hot_keys.count_query(range, who, spec.level, query, &reply);
@@ -108,14 +109,17 @@ impl Executor {
     }
 
     /// Serves `query` if the users and roles in the state that is read permit it to `who`.
+    /// `view` is the confirmation of `request`, and is replaced if that is repeated.
     async fn serve_authorized(
         &self,
         replica: &Replica,
         who: &Identity,
         spec: &ReadSpec,
         query: &Query,
-        deadline: Deadline,
+        request: &ReadRequest,
+        view: &mut ReadView,
     ) -> Result<(kv::ReadPoint, QueryResult), ApiError> {
+        let deadline = request.deadline;
         if who.is_system() {
             return self.serve_after_claims(replica, spec, query, deadline).await;
         }
@@ -130,6 +134,11 @@ impl Executor {
                 None => None,
             };
             if admitted.as_ref().is_some_and(|admitted| admitted.has_waited) {
+                // The other levels stay linearizable: they were confirmed after the request began.
+                if spec.level == ReadLevel::Follower {
+                    let confirmed = replica.read(request).await;
+                    *view = confirmed.map_err(|error| self.read_error(range, error, spec))?;
+                }
                 // The caller may have lost its permission meanwhile.
                 self.authorizer.allow_query(range, reader, &auth, who, query, deadline).await?;
             }

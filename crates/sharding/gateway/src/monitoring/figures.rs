@@ -70,22 +70,6 @@ pub struct LinkFigures {
 }
 
 impl MemberFigures {
-    /// Returns the size of the keyspace as etcd's database, and the quota on that size, if any. The
-    /// arguments are the keyspace's quotas on live and on retained bytes, 0 being none.
-    pub fn database_size(&self, quota_bytes: u64, quota_retained_bytes: u64) -> (u64, Option<u64>) {
-        let Some(retained) = self.retained.filter(|_| quota_bytes > 0 || quota_retained_bytes > 0)
-        else {
-            let quotas = [quota_bytes, quota_retained_bytes];
-            return (self.stored_bytes, quotas.into_iter().filter(|quota| *quota > 0).min());
-        };
-        let quota = match (quota_bytes, quota_retained_bytes) {
-            (quota, 0) | (0, quota) => quota,
-            // The size at which either one is reached, if the live data grows.
-            (live, all) => all.min(live.saturating_add(retained.bytes() - retained.live.bytes)),
-        };
-        (retained.bytes(), Some(quota))
-    }
-
     pub(crate) fn of(replica: &Replica, stored_bytes: u64) -> Self {
         let status = replica.status();
         let applied_index = status.point.index.0;

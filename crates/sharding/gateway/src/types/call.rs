@@ -11,6 +11,7 @@ use holdfast_replica::ReadLevel;
 use holdfast_runtime::Deadline;
 
 use crate::auth::Identity;
+use crate::monitoring::MemberFigures;
 
 /// The context of a request: its caller, its deadline, and whether only this node may serve it.
 #[derive(Clone, Debug)]
@@ -120,6 +121,31 @@ impl Usage {
     /// Returns the retained bytes that only the keyspace's clients can free.
     pub fn fixed_bytes(&self) -> u64 {
         self.retained_bytes.saturating_sub(self.compactable_bytes)
+    }
+
+    /// Returns the size of `member` as etcd's database, and the quota on that size, if any.
+    /// `room_bytes` is the usable space on this node's disk.
+    ///
+    /// Alerts divide the two, so the quota is the size at which writes fail. The size includes
+    /// history and leases, which the quota on live data does not count. That quota is therefore
+    /// scaled: with 1 of 16 MiB of live data and a size of 10 MiB, it is reported as 160 MiB.
+    pub fn database_size(&self, member: &MemberFigures, room_bytes: u64) -> (u64, Option<u64>) {
+        let Self { quota_bytes, quota_retained_bytes, .. } = *self;
+        let lowest = |quota| [quota, quota_retained_bytes].into_iter().filter(|it| *it > 0).min();
+        let Some(retained) = member.retained.filter(|_| lowest(quota_bytes).is_some()) else {
+            return (member.stored_bytes, lowest(quota_bytes));
+        };
+        let (size, live) = (retained.bytes(), retained.live.bytes);
+        let quota = if self.crowds_disk {
+            self.disk_quota_bytes().min(size)
+        } else if live >= quota_bytes {
+            quota_bytes
+        } else {
+            let scaled = u128::from(quota_bytes) * u128::from(size) / u128::from(live.max(1));
+            let scaled = u64::try_from(scaled).unwrap_or(u64::MAX);
+            scaled.min(size.saturating_add(room_bytes)).max(quota_bytes)
+        };
+        (size, lowest(quota))
     }
 
     /// Returns the bytes that the keyspace may occupy of a disk that is low on space; 0 = no limit.
@@ -262,5 +288,24 @@ mod tests {
         let both = Staleness { bound: long, clock_based: true };
         assert_eq!(by_clock.together_with(proven), both);
         assert_eq!(proven.together_with(by_clock), both);
+    }
+
+    #[test]
+    fn database_size_nears_its_quota_only_when_writes_are_about_to_fail() {
+        let size = |bytes, history_bytes, usage: Usage, room_bytes| {
+            let live = kv::LiveData { keys: 1, bytes };
+            let retained = Some(kv::RetainedData { live, lease_bytes: 0, history_bytes });
+            usage.database_size(&MemberFigures { retained, ..<_>::default() }, room_bytes)
+        };
+        let live = Usage { quota_bytes: 16, ..Usage::default() };
+        assert_eq!(size(1, 0, live, 1 << 20), (1, Some(16)));
+        assert_eq!(size(1, 799, live, 1 << 20), (800, Some(12_800)));
+        assert_eq!(size(15, 735, live, 1 << 20), (750, Some(800)));
+        assert_eq!(size(16, 784, live, 1 << 20), (800, Some(16)));
+        assert_eq!(size(0, 800, live, 20), (800, Some(820)));
+        assert_eq!(size(1, 799, Usage { crowds_disk: true, ..live }, 500), (800, Some(16)));
+        let both = Usage { quota_retained_bytes: 1_000, ..live };
+        assert_eq!(size(1, 799, both, 1 << 20), (800, Some(1_000)));
+        assert_eq!(size(1, 799, Usage { quota_bytes: 0, ..both }, 1 << 20), (800, Some(1_000)));
     }
 }

@@ -1,9 +1,10 @@
 //! The warnings of plans about limits and compaction.
 
 use holdfast_model::History;
-use holdfast_wire::v1::KeyspaceLimits;
+use holdfast_wire::v1::{Keyspace, KeyspaceLimits};
 
 use super::World;
+use crate::limits::{Usage, Violations};
 use crate::{Snapshot, SourceSettings, plan_follow, plan_import};
 
 #[tokio::test(start_paused = true)]
@@ -63,4 +64,25 @@ async fn import_infers_limits_and_compaction_from_the_data() {
     world.etcd.write(&[("compact_rev_key", Some("5"))], 0);
     let given = warnings().await;
     assert!(given.contains("operations 200`") && !given.contains("--history"), "{given}");
+}
+
+#[test]
+fn both_byte_quotas_are_checked() {
+    let source = SourceSettings { quota_bytes: 8 << 20, has_compactor: true, ..<_>::default() };
+    for (quota_mib, retained_mib, flags) in [
+        (0, 2, "--quota-retained 8MiB"),
+        (9, 2, "--quota-retained 8MiB"),
+        (2, 2, "--quota 8MiB"),
+        (2, 4, "--quota 8MiB --quota-retained 8MiB"),
+    ] {
+        let limits = KeyspaceLimits { retained_bytes: Some(retained_mib << 20), ..<_>::default() };
+        let keyspace =
+            Keyspace { quota_bytes: quota_mib << 20, limits: Some(limits), ..<_>::default() };
+        let warning = source.warnings("etcd", &keyspace).concat();
+        assert!(warning.contains(&format!("alter etcd {flags}`")), "{warning}");
+        let mut violations = Violations::default();
+        violations.quota(Usage { keys: 1, bytes: 3 << 20 }, &keyspace);
+        let error = violations.into_result("raise it").unwrap_err().to_string();
+        assert!(error.contains("above the limit of 2097152"), "{error}");
+    }
 }

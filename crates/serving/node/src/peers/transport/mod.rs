@@ -402,10 +402,14 @@ impl Transport {
     }
 
     /// Returns the keyspaces that have to yield disk space on the other nodes that respond.
-    pub fn over_quota(&self) -> Vec<wire::OverQuota> {
-        let nodes = self.inner.nodes.load();
-        let responding = nodes.values().filter(|node| node.is_reachable.load(Ordering::Acquire));
-        responding.flat_map(|node| node.over_quota.lock().clone()).collect()
+    pub fn over_quota(&self) -> Vec<(NodeId, wire::OverQuota)> {
+        let mut claims = Vec::new();
+        for (id, node) in self.inner.nodes.load().iter() {
+            if node.is_reachable.load(Ordering::Acquire) {
+                claims.extend(node.over_quota.lock().iter().map(|claim| (*id, *claim)));
+            }
+        }
+        claims
     }
 
     /// Keeps streams open to `nodes`, except this node and lost ones, and closes all others.
