@@ -7,8 +7,14 @@ use holdfast_env::lock::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Grants `N` permits at a time for each key. The lock is needed because all threads acquire them.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct KeyedSemaphore<K, const N: usize = 0>(Mutex<BTreeMap<K, Weak<Semaphore>>>);
+
+impl<K, const N: usize> Default for KeyedSemaphore<K, N> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
 
 impl<K: Ord, const N: usize> KeyedSemaphore<K, N> {
     /// Waits for a permit. Cancel safe.
