@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn closed_and_refused_watches_return_their_memory() {
-        let budget = WatchBudget::new(Accounts::new(MemoryLimits::uniform(144)));
+        let budget = WatchBudget::new(Accounts::new(MemoryLimits::uniform(112)));
         let account = || budget.account(None);
         let open = WatchCharge::new(account(), 112).unwrap();
         let refusal = WatchCharge::new(account(), 1).unwrap_err().to_string();
