@@ -20,7 +20,7 @@ use std::time::Duration;
 use super::{Account, Resource, Waiting};
 
 /// Credit per round while accounts compete.
-const QUANTUM_NANOS: i64 = 250_000;
+const QUANTUM_NANOS: i64 = 500_000;
 /// Credit per round of an account that is alone. Short rounds would split its batches.
 const SOLE_QUANTUM_NANOS: i64 = 4_000_000;
 /// Credit that an account without waiting tasks can save up.
@@ -28,7 +28,7 @@ const SAVED_NANOS_MAX: i64 = 2_000_000;
 /// Debt above this is forgiven, so that no account waits for long.
 const DEBT_NANOS_MAX: i64 = 50_000_000;
 /// Rounds without work after which the queue of an account is removed.
-const IDLE_ROUNDS_MAX: i64 = 256;
+const IDLE_ROUNDS_MAX: i64 = 64;
 /// Tasks of one account that are woken together. Those that find no credit left wait again.
 const WAKES_MAX: usize = 64;
 
@@ -38,7 +38,7 @@ static NEXT_TICKET: AtomicU64 = AtomicU64::new(0);
 /// The kind of a task, which decides whether and where it waits in the queue of its account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TaskClass {
-    /// Raft's votes, heartbeats and replication. It is charged, but never waits.
+    /// Raft's votes, heartbeats and replication. Its time is reported, but it needs no credit.
     Consensus,
     /// Other work of a replica, for which all clients of the keyspace wait. It precedes them.
     Replica,
@@ -96,14 +96,15 @@ impl RunQueues {
         false
     }
 
-    /// Deducts CPU time from the credit of `account`. Consensus causes no debt: it never waits, so
-    /// it could keep the other tasks of its account waiting forever.
+    /// Deducts CPU time from the credit of `account`. Consensus is free: it never waits, so it
+    /// would use the credit of every round before the other tasks of its account.
     pub(super) fn charge(&mut self, account: &Account, class: TaskClass, time: Duration) {
+        if class == TaskClass::Consensus {
+            return;
+        }
         let index = self.index_of(account);
         let queue = &mut self.queues[index];
-        let is_consensus = class == TaskClass::Consensus;
-        let floor = if is_consensus { queue.credit_nanos.min(1) } else { -DEBT_NANOS_MAX };
-        queue.credit_nanos = (queue.credit_nanos - time.as_nanos() as i64).max(floor);
+        queue.credit_nanos = (queue.credit_nanos - time.as_nanos() as i64).max(-DEBT_NANOS_MAX);
         queue.idle_rounds = 0;
     }
 

@@ -15,7 +15,7 @@ use super::scheduled::Payer;
 use crate::yield_now;
 
 /// Time for which a step may run before a [`checkpoint`] ends it, even without credit.
-const STEP_MIN: Duration = Duration::from_micros(200);
+const STEP_MIN: Duration = Duration::from_micros(500);
 /// Shortest interval between two readings of the thread's CPU clock, which take a system call.
 const CPU_CLOCK_INTERVAL: Duration = Duration::from_micros(250);
 
