@@ -3,8 +3,8 @@
 //! Work cannot be held back at a later stage. Apply never blocks, and openraft's core (its main
 //! task) must never wait for space in the journal (the node's shared log), because only the core
 //! can purge the log to free that space. There are three kinds of limit:
-//! * A command needs a [`Permit`] from two budgets: that of its range (shard), and that of the
-//!   node.
+//! * A command needs a [`Permit`] from two budgets: that of its range (shard), and its keyspace's
+//!   share of the node's.
 //! * Entries from a leader reserve journal space before they are passed to openraft.
 //! * Ranges work through their backlogs of expired keys one at a time, so that many ranges together
 //!   use no more of the node than one does.

@@ -1,4 +1,4 @@
-//! The scheduler's state on one thread: the account that it works for now, and its run queues.
+//! The scheduler's state on one thread: the account of the running task, and the run queues.
 //!
 //! A *step* is the time from one change of account to the next, usually one poll of a task.
 

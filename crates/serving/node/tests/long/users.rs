@@ -202,7 +202,7 @@ async fn a_keyspace_that_asks_for_users_is_altered_moved_and_dropped_by_its_admi
     let name = || KEYSPACE.to_owned();
     let history = Some(v1::History { kind: Some(v1::history::Kind::Revisions(9)) });
     let alter = v1::AlterKeyspaceRequest { name: name(), history, ..Default::default() };
-    assert!(gateway.change(&anonymous, alter.clone()).await.is_ok(), "nobody is asked yet");
+    assert!(gateway.change(&anonymous, alter.clone()).await.is_ok(), "users are still off");
     populate(&node).await;
     let root = presenting_token(&login(&node, "root").await.unwrap());
     let anna = presenting_token(&login(&node, "anna").await.unwrap());

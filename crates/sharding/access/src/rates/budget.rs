@@ -1,6 +1,6 @@
 //! The queue in which the operations of one keyspace wait for its rate limit on this node.
 //!
-//! Only the first waiter watches the clock. Whoever finds the debt low enough admits as many
+//! Only the first waiter watches the clock. Any task that finds the debt low enough admits as many
 //! waiters as fit, so that throughput does not depend on how fast tasks wake each other.
 //!
 //! Amounts are pairs of a number of operations and their bytes.

@@ -3,7 +3,7 @@
 //! The memory is divided into *pools* ([`MemoryPool`]), and a [`Charge`] holds a part of one. A
 //! share is not fixed, but shrinks as the pool fills: a keyspace may hold eight times as much as is
 //! still free. The last eighth of a pool does not count as free. It is a reserve, in which each
-//! keyspace may grow to 1/32 of the pool.
+//! keyspace may grow to 1/32 of the pool. [`MemoryPool::Watches`] has its reserve above the limit.
 //!
 //! Example: in a pool of 288 MiB, one greedy keyspace gets 224 MiB. Two get 119 MiB each, and three
 //! get 81 MiB each. A quiet keyspace beside them finds 9 MiB or more.
