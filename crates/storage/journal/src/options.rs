@@ -40,6 +40,8 @@ pub(crate) const REWRITE_FACTOR_MAX: u64 = 4;
 pub(crate) const TAIL_BYTES: usize = 32;
 /// Maximum live bytes moved out of the oldest segment in one step.
 pub(crate) const REWRITE_BYTES_PER_STEP: u64 = 1024 * 1024;
+/// Bytes of a new file that one step of the writer allocates at least.
+pub(crate) const ALLOCATION_BYTES_PER_STEP: u64 = 1024 * 1024;
 /// Bytes of a new file that one step of the writer fills with zeros. Under load, there is one such
 /// step each time that as many bytes have been written to the log.
 pub(crate) const FILL_BYTES_PER_STEP: u64 = 512 * 1024;

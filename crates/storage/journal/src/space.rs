@@ -34,8 +34,8 @@ use holdfast_env::{Disk, File, OpenMode, is_out_of_space_or_descriptors};
 use crate::error::{Error, IoContext, Result};
 use crate::group::{GroupId, LogPosition, STATE_RECORD_KINDS};
 use crate::options::{
-    FILL_BYTES_PER_STEP, REWRITE_BYTES_PER_STEP, REWRITE_FACTOR_MAX, SPACE_RETRY, SPARES,
-    segment_capacity,
+    ALLOCATION_BYTES_PER_STEP, FILL_BYTES_PER_STEP, REWRITE_BYTES_PER_STEP, REWRITE_FACTOR_MAX,
+    SPACE_RETRY, SPARES, segment_capacity,
 };
 use crate::queue::NewRecord;
 use crate::read::{StoredRecord, read_run, run_length};
@@ -101,12 +101,16 @@ impl Spare {
 #[derive(Debug, Default)]
 pub(crate) struct Spares {
     files: Vec<Spare>,
+    /// A fresh file that is not a spare yet, and its allocated bytes.
+    growing: Option<(Spare, u64)>,
     /// The next number for a file name.
     next_number: u32,
     /// Time at which allocation is retried on a full disk.
     retry_at: Duration,
     /// Bytes written since a fresh file was filled last.
     written_bytes: u64,
+    /// Bytes written since the last maintenance.
+    round_bytes: u64,
 }
 
 /// Live entries of one group that are to be moved out of the oldest segment.
@@ -137,9 +141,10 @@ impl Spares {
         FileName::Spare(self.number()).path(directory)
     }
 
-    /// Counts `bytes` written to the log: fresh files are filled at the same pace.
+    /// Counts `bytes` written to the log: fresh files are allocated and filled at its pace.
     pub(crate) fn note_written(&mut self, bytes: u64) {
         self.written_bytes += bytes;
+        self.round_bytes += bytes;
     }
 
     /// Number of files that are longer than `bytes`.
@@ -195,8 +200,8 @@ impl Writer {
     /// Ends the current segment and begins the next one with a mark.
     pub(crate) fn rotate(&mut self) -> Result<()> {
         self.sync()?;
-        if self.spares.files.is_empty() {
-            self.add_spare(self.options.short_bytes())?;
+        while self.spares.files.is_empty() {
+            self.grow_spare(self.options.short_bytes())?;
         }
         self.begin_segment()
     }
@@ -239,6 +244,7 @@ impl Writer {
         let mut busy = self.free_oldest()?;
         busy |= self.adapt_segment_size()?;
         busy |= self.keep_spares()?;
+        self.spares.round_bytes = 0;
         busy |= self.fill_spare()?;
         busy |= self.move_oldest()?;
         busy |= self.sweep_step();
@@ -318,20 +324,22 @@ impl Writer {
     /// not prove that the disk has space again, and client writes are rejected until it has.
     pub(crate) fn keep_spares(&mut self) -> Result<bool> {
         let mut state = self.journal.lock();
-        if self.spares.len() >= SPARES && !state.disk_full {
+        let growing_bytes = self.spares.growing.as_ref().map(|(spare, _)| spare.bytes);
+        if self.spares.len() >= SPARES && !state.disk_full && growing_bytes.is_none() {
             return Ok(false);
         }
         self.publish_free_space(&mut state);
         let left = state.bytes_left();
         drop(state);
         let (wanted, short_bytes) = (self.sizing.bytes(&self.options), self.options.short_bytes());
-        let bytes = if wanted <= left { wanted } else { short_bytes };
-        if bytes > left || self.clock.monotonic() < self.spares.retry_at {
+        let bytes = growing_bytes.unwrap_or(if wanted <= left { wanted } else { short_bytes });
+        let must_wait = bytes > left || self.clock.monotonic() < self.spares.retry_at;
+        if must_wait && growing_bytes.is_none() {
             return Ok(false);
         }
-        match self.add_spare(bytes) {
+        match self.grow_spare(bytes) {
             Ok(()) => {
-                self.journal.lock().disk_full = false;
+                self.journal.lock().disk_full &= self.spares.growing.is_some();
                 Ok(true)
             }
             // The disk may still have space for a short one.
@@ -354,12 +362,25 @@ impl Writer {
         self.journal.lock().disk_full = true;
     }
 
-    /// Prepares a file of `bytes`; removes it again if the disk is full.
-    fn add_spare(&mut self, bytes: u64) -> Result<()> {
-        let path = FileName::Fresh(self.spares.number()).path(&self.directory);
-        let file = self.disk.open(&path, OpenMode::CreateNew).at("create", &path)?;
-        let allocated = file.allocate(bytes).and_then(|()| file.sync_all());
-        match allocated {
+    /// Allocates the next part of the growing file, or of a new one of `bytes`, and makes it a
+    /// spare once it is complete. Removes it again if the disk is full.
+    fn grow_spare(&mut self, bytes: u64) -> Result<()> {
+        let (spare, allocated_bytes) = match self.spares.growing.take() {
+            Some(growing) => growing,
+            None => {
+                let path = FileName::Fresh(self.spares.number()).path(&self.directory);
+                let file = self.disk.open(&path, OpenMode::CreateNew).at("create", &path)?;
+                (Spare { path, file, bytes, filled_bytes: 0 }, 0)
+            }
+        };
+        let length = allocated_bytes + self.allocation_step(spare.bytes - allocated_bytes);
+        let allocated = spare.file.allocate(length);
+        if allocated.is_ok() && length < spare.bytes {
+            self.spares.growing = Some((spare, length));
+            return Ok(());
+        }
+        let Spare { path, file, bytes, .. } = spare;
+        match allocated.and_then(|()| file.sync_all()) {
             Ok(()) => {}
             Err(error) if is_out_of_space_or_descriptors(&error) => {
                 drop(file);
@@ -372,6 +393,18 @@ impl Writer {
         self.spares.files.push(Spare { path, file, bytes, filled_bytes: 0 });
         self.journal.lock().counters.segments_made += 1;
         Ok(())
+    }
+
+    /// Returns how many of the `missing_bytes` of a file are allocated next. Some file systems need
+    /// over 100 ms for a whole one, and all groups would wait. The steps outpace the log. A disk
+    /// that may be too small gets a single one, or it would be full for longer.
+    fn allocation_step(&self, missing_bytes: u64) -> u64 {
+        let step = ALLOCATION_BYTES_PER_STEP.max(2 * self.spares.round_bytes);
+        let has_plenty = || {
+            let space = self.disk.space(&self.directory);
+            space.is_ok_and(|space| space.available_bytes / 2 >= missing_bytes)
+        };
+        if step < missing_bytes && has_plenty() { step } else { missing_bytes }
     }
 
     /// Fills a part of a fresh file: writing to allocated but unwritten space would change metadata

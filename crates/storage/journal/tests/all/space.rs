@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use holdfast_env::sim::{Effect, Fault, Operation, SimDisk, SimEntropy};
-use holdfast_env::{Ballast, Disk};
+use holdfast_env::{Ballast, Disk, OpenMode};
 use holdfast_journal::{Error, JournalOptions, Step};
 
 use crate::rig::{DIR, Rig, at, entries, group, ignore, small};
@@ -47,6 +47,30 @@ fn purged_segments_are_used_again_oldest_first() {
     let rig = rig.reopen(small());
     assert_eq!(rig.recovery.groups[0].purged, Some(at(1, 499)));
     assert_eq!(rig.recovery.groups[0].descriptor, "group 1");
+}
+
+#[test]
+fn appends_are_written_while_a_segment_is_allocated() {
+    const MIB: u64 = 1 << 20;
+    let options = JournalOptions { segment_bytes: 8 * MIB, limit_bytes: 64 * MIB, ..small() };
+    let mut rig = Rig::new(options);
+    let g = rig.create(1);
+    let total = |rig: &Rig| -> u64 {
+        let files = rig.disk.list(Path::new(DIR)).unwrap();
+        files.iter().map(|path| rig.disk.open(path, OpenMode::Read).unwrap().len().unwrap()).sum()
+    };
+    let (first, mut last) = (total(&rig), 0);
+    // Stops in the middle of an allocation, after a complete one.
+    while total(&rig) < first + 12 * MIB {
+        let before = total(&rig);
+        last += 1;
+        rig.journal.append(g, entries(1, last..last + 1, 100_000), ignore()).unwrap();
+        assert!(matches!(rig.writer.step().unwrap(), Step::Wrote { .. }));
+        assert!(total(&rig) - before <= MIB, "entry {last}");
+    }
+    let rig = rig.reopen(options);
+    assert_eq!(rig.journal.log_state(g).last, Some(at(1, last)));
+    assert_eq!(total(&rig), first + 16 * MIB);
 }
 
 #[test]
