@@ -49,6 +49,8 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// accepted none of the bytes that wait for it.
 #[cfg(target_os = "linux")]
 const USER_TIMEOUT: Duration = Duration::from_secs(120);
+/// Bytes that a connection transfers before it lets other accounts use its reactor.
+const CHECKPOINT_BYTES: usize = 128 * 1024;
 /// Length of the preface with which every HTTP/2 connection begins.
 const PREFACE_BYTES: usize = 24;
 /// Time after which the next address of a name is tried while the previous attempt continues.
@@ -92,6 +94,8 @@ pub struct Stream {
     opening: Option<PendingPreface>,
     /// Names the thread to which the socket should move.
     affinity: Option<Affinity>,
+    /// The bytes read and written since the last checkpoint.
+    unchecked_bytes: usize,
 }
 
 /// The state of a connection on which the HTTP/2 preface has not arrived completely.
@@ -177,6 +181,7 @@ impl Stream {
             tenancy: None,
             opening: None,
             affinity: None,
+            unchecked_bytes: 0,
         }
     }
 
@@ -242,6 +247,15 @@ impl Stream {
         ConnectionInfo { ends: self.ends(), tenancy: self.tenancy.clone() }
     }
 
+    /// Polls a checkpoint if one is due.
+    fn poll_transfer(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if self.unchecked_bytes < CHECKPOINT_BYTES {
+            return Poll::Ready(());
+        }
+        self.unchecked_bytes = 0;
+        crate::account::poll_transfer_checkpoint(context)
+    }
+
     fn tcp(stream: TcpStream) -> io::Result<Self> {
         // Requests are small and served one by one: Nagle's delay would be their latency.
         stream.set_nodelay(true)?;
@@ -269,11 +283,13 @@ impl AsyncRead for Stream {
             // A pending write has to wait for the new registration.
             context.waker().wake_by_ref();
         }
-        let Self { byte_stream, opening, ends, .. } = this;
+        ready!(this.poll_transfer(context));
+        let Self { byte_stream, opening, ends, unchecked_bytes, .. } = this;
         let before = buffer.filled().len();
         let read = Pin::new(byte_stream).poll_read(context, buffer);
-        let Some(waiting) = opening else { return read };
         let received = buffer.filled().len() - before;
+        *unchecked_bytes += received;
+        let Some(waiting) = opening else { return read };
         if let Some(first) = buffer.filled().get(before)
             && waiting.missing_bytes == PREFACE_BYTES
             && !ends.is_encrypted
@@ -294,12 +310,16 @@ impl AsyncRead for Stream {
 // One slice at a time, on purpose: see `WriteBuffer`.
 impl AsyncWrite for Stream {
     fn poll_write(
-        self: Pin<&mut Self>,
+        mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let Self { byte_stream, held, .. } = self.get_mut();
-        held.poll_write(byte_stream, context, bytes)
+        ready!(self.poll_transfer(context));
+        let Self { byte_stream, held, unchecked_bytes, .. } = self.get_mut();
+        let bytes = &bytes[..bytes.len().min(CHECKPOINT_BYTES)];
+        let count = ready!(held.poll_write(byte_stream, context, bytes))?;
+        *unchecked_bytes += count;
+        Poll::Ready(Ok(count))
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

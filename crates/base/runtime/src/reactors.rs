@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::balance::{Assignment, Balance};
-use crate::{StillRunning, Thread, sleep, spawn_on, thread, timeout};
+use crate::{Priority, StillRunning, Thread, sleep, spawn_on, thread, timeout};
 
 /// Interval at which a stopping caller checks whether the threads have exited.
 const STOP_POLL: Duration = Duration::from_millis(2);
@@ -52,6 +52,10 @@ impl Reactors {
     /// # Panics
     /// If `count` is 0.
     pub fn start(name: &str, count: usize) -> io::Result<Self> {
+        Self::start_with_priority(name, Priority::Normal, count)
+    }
+
+    fn start_with_priority(name: &str, priority: Priority, count: usize) -> io::Result<Self> {
         assert!(count > 0, "at least one reactor is required");
         let (stop, _) = watch::channel(false);
         let (mut handles, mut threads) = (Vec::new(), Vec::new());
@@ -61,6 +65,7 @@ impl Reactors {
             handles.push(runtime.handle().clone());
             let mut stopped = stop.subscribe();
             threads.push(thread(&format!("{name}-{i}"), move || {
+                priority.apply();
                 // An error means that the set is gone, which is a reason to exit as well.
                 let _ = runtime.block_on(stopped.wait_for(|is_stopped| *is_stopped));
             })?);
@@ -68,9 +73,11 @@ impl Reactors {
         Ok(Self::of(handles, threads, stop))
     }
 
-    /// Starts the default number of runtimes, or uses the current one if no thread can be started.
+    /// Starts the default number of runtimes at [`Priority::Low`], for work that must not delay
+    /// the node's reactors. Uses the current runtime if no thread can be started.
     pub fn start_or_current(name: &str) -> Self {
-        Self::start(name, Self::default_count()).unwrap_or_else(|_| Self::current(1))
+        let started = Self::start_with_priority(name, Priority::Low, Self::default_count());
+        started.unwrap_or_else(|_| Self::current(1))
     }
 
     /// Returns half of the cores that the process may use, rounded up.

@@ -10,6 +10,7 @@
 use std::time::Duration;
 
 use holdfast_env::Clock;
+use holdfast_runtime::account::only_others_wait;
 use holdfast_runtime::yield_now;
 
 /// Number of unconditional yields. In two yields, everything that has arrived, or arrives while
@@ -23,8 +24,11 @@ const IDLE_YIELD: Duration = Duration::from_micros(20);
 const YIELD_TIME_MAX: Duration = Duration::from_micros(1_500);
 
 /// Yields to other tasks until they have nothing to do, for at most [`YIELD_TIME_MAX`] and the
-/// yield that exceeds it.
+/// yield that exceeds it. The work of other keyspaces is not worth waiting for.
 pub(crate) async fn yield_until_idle(clock: &dyn Clock) {
+    if only_others_wait() {
+        return;
+    }
     for _ in 0..YIELDS_MIN {
         yield_now().await;
     }

@@ -71,15 +71,18 @@ impl DiskReader {
     /// If the operating system cannot start a thread.
     pub fn start(workers: &Workers, reactors: usize) -> io::Result<Self> {
         let threads = |each: usize| (each * reactors).clamp(THREADS_MIN, THREADS_MAX);
-        let low = Priority::Background;
+        let pool = |name, priority, threads| {
+            workers.pool_with_priority(name, priority, threads, READS_MAX)
+        };
         let scans_max = threads(SCAN_THREADS_PER_REACTOR);
         Ok(Self {
-            lookups: workers.pool("reads", threads(LOOKUP_THREADS_PER_REACTOR), READS_MAX)?,
-            scans: workers.pool("scans", SCANNING_KEYSPACES * scans_max, READS_MAX)?,
-            full_scans: workers.pool("counts", SCANNING_KEYSPACES, READS_MAX)?,
+            lookups: pool("reads", Priority::Normal, threads(LOOKUP_THREADS_PER_REACTOR))?,
+            // One keyspace can keep every core busy with these, and must not delay the reactors.
+            scans: pool("scans", Priority::Low, SCANNING_KEYSPACES * scans_max)?,
+            full_scans: pool("counts", Priority::Low, SCANNING_KEYSPACES)?,
             permits: KeyedSemaphore::default(),
             scans_max,
-            backups: workers.pool_with_priority("backups", low, BACKUP_THREADS, READS_MAX)?,
+            backups: pool("backups", Priority::Background, BACKUP_THREADS)?,
         })
     }
 

@@ -36,8 +36,10 @@ pub use memory::{
 };
 use memory::{Holdings, Pools};
 pub use queues::TaskClass;
-pub(crate) use reactor::schedule;
-pub use reactor::{checkpoint, poll_checkpoint};
+pub use reactor::{
+    charge_transfer, checkpoint, is_reactor_shared, only_others_wait, poll_checkpoint,
+};
+pub(crate) use reactor::{poll_transfer_checkpoint, schedule};
 pub use scheduled::{Scheduled, SharedAccount};
 use waits::WaitTimer;
 pub use waits::{Resource, Waiting};

@@ -3,8 +3,8 @@
 //! An account has *credit*, the CPU time that it may still use. Its tasks run as soon as tokio
 //! polls them while the credit is positive, and otherwise wait in its queue. When no waiting
 //! account has credit left, a new *round* adds a quantum to each. An account that needs little
-//! saves up credit, so its tasks wait only for the quanta of the busy accounts, however many tasks
-//! those have.
+//! saves up credit. The reactor polls its sockets after each account that it has served, so such
+//! tasks wait for one quantum, however many accounts are busy and however many tasks those have.
 //!
 //! Invariants:
 //! * A reactor is never idle while a task waits, so one account alone may use all of it.
@@ -20,7 +20,7 @@ use std::time::Duration;
 use super::{Account, Resource, Waiting};
 
 /// Credit per round while accounts compete.
-const QUANTUM_NANOS: i64 = 500_000;
+const QUANTUM_NANOS: i64 = 250_000;
 /// Credit per round of an account that is alone. Short rounds would split its batches.
 const SOLE_QUANTUM_NANOS: i64 = 4_000_000;
 /// Credit that an account without waiting tasks can save up.
@@ -28,9 +28,11 @@ const SAVED_NANOS_MAX: i64 = 2_000_000;
 /// Debt above this is forgiven, so that no account waits for long.
 const DEBT_NANOS_MAX: i64 = 50_000_000;
 /// Rounds without work after which the queue of an account is removed.
-const IDLE_ROUNDS_MAX: i64 = 64;
-/// Tasks of one account that are woken together. Those that find no credit left wait again.
-const WAKES_MAX: usize = 64;
+const IDLE_ROUNDS_MAX: i64 = 256;
+/// Tasks that are woken together while accounts compete. Those that find no credit left wait again.
+const WAKES_MAX: usize = 16;
+/// The same for an account that is alone.
+const SOLE_WAKES_MAX: usize = 64;
 
 /// Shared by all reactors, because a waiting task may move to another one with its ticket.
 static NEXT_TICKET: AtomicU64 = AtomicU64::new(0);
@@ -79,7 +81,7 @@ impl RunQueues {
             return true;
         }
         let index = self.index_of(account);
-        let is_contended = self.queues.len() > 1;
+        let is_contended = self.is_shared();
         let queue = &mut self.queues[index];
         if queue.credit_nanos > 0 {
             if let Some(ticket) = ticket.take() {
@@ -114,10 +116,21 @@ impl RunQueues {
         Duration::from_nanos(self.queues[index].credit_nanos.max(0) as u64)
     }
 
-    /// Removes the tasks that run next, and begins a round if necessary. Returns none only if no
-    /// task waits.
+    /// Whether several accounts have recently used the reactor.
+    pub(super) fn is_shared(&self) -> bool {
+        self.queues.len() > 1
+    }
+
+    /// Whether tasks wait, but none of `account`.
+    pub(super) fn only_others_wait(&self, account: &Account) -> bool {
+        let mut waiting = self.queues.iter().filter(|queue| !queue.tasks.is_empty()).peekable();
+        waiting.peek().is_some() && waiting.all(|queue| queue.account != *account)
+    }
+
+    /// Removes the tasks that run next, which are those of the account with the most credit, and
+    /// begins a round if necessary. Returns none only if no task waits.
     pub(super) fn next_tasks(&mut self) -> Vec<Waker> {
-        let is_alone = self.queues.len() == 1;
+        let is_alone = !self.is_shared();
         for queue in self.queues.iter_mut().filter(|queue| is_alone || queue.tasks.is_empty()) {
             queue.waiting = None;
         }
@@ -128,16 +141,14 @@ impl RunQueues {
         if credit_nanos <= 0 {
             self.pay_off(-credit_nanos);
         }
-        let mut next = Vec::new();
-        for queue in self.queues.iter_mut().filter(|queue| queue.credit_nanos > 0) {
-            queue.wake_batch(&mut next);
-        }
-        next
+        let waiting = self.queues.iter_mut().filter(|queue| !queue.tasks.is_empty());
+        let next = waiting.max_by_key(|queue| queue.credit_nanos).expect("a task waits");
+        next.take_batch(if is_alone { SOLE_WAKES_MAX } else { WAKES_MAX })
     }
 
     /// Begins as many rounds as it takes to turn a debt of `debt_nanos` into credit.
     fn pay_off(&mut self, debt_nanos: i64) {
-        let quantum = if self.queues.len() == 1 { SOLE_QUANTUM_NANOS } else { QUANTUM_NANOS };
+        let quantum = if self.is_shared() { QUANTUM_NANOS } else { SOLE_QUANTUM_NANOS };
         let rounds = debt_nanos / quantum + 1;
         self.queues.retain_mut(|queue| {
             queue.credit_nanos += rounds * quantum;
@@ -173,9 +184,10 @@ impl RunQueues {
 }
 
 impl RunQueue {
-    /// Moves the tasks that run next to `batch`. Every second batch begins with a client's, since a
-    /// replica that catches up would otherwise use the credit of every round.
-    fn wake_batch(&mut self, batch: &mut Vec<Waker>) {
+    /// Removes the tasks that run next. Every second batch begins with a client's, since a replica
+    /// that catches up would otherwise use the credit of every round.
+    fn take_batch(&mut self, tasks_max: usize) -> Vec<Waker> {
+        let mut batch = Vec::new();
         if self.clients_go_first
             && let Some((&ticket, _)) = self.tasks.range((TaskClass::Client, 0)..).next()
         {
@@ -183,6 +195,7 @@ impl RunQueue {
         }
         self.clients_go_first = !self.clients_go_first;
         let tasks = std::iter::from_fn(|| self.tasks.pop_first());
-        batch.extend(tasks.take(WAKES_MAX).map(|(_, waker)| waker));
+        batch.extend(tasks.take(tasks_max).map(|(_, waker)| waker));
+        batch
     }
 }

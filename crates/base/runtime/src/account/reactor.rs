@@ -4,20 +4,23 @@
 
 use std::cell::RefCell;
 use std::future::poll_fn;
+use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
 
 use super::Account;
-use super::queues::{RunQueues, Ticket};
+use super::queues::{RunQueues, TaskClass, Ticket};
 use super::scheduled::Payer;
 use crate::yield_now;
 
 /// Time for which a step may run before a [`checkpoint`] ends it, even without credit.
-const STEP_MIN: Duration = Duration::from_micros(500);
+const STEP_MIN: Duration = Duration::from_micros(250);
 /// Shortest interval between two readings of the thread's CPU clock, which take a system call.
 const CPU_CLOCK_INTERVAL: Duration = Duration::from_micros(250);
+/// The approximate CPU time for copying and encrypting a byte, and passing it to the kernel.
+const TRANSFER_NANOS_PER_BYTE: u64 = 2;
 
 thread_local! {
     static THREAD: RefCell<ThreadState> =
@@ -74,6 +77,43 @@ async fn until_a_task_waits() {
 /// loop whose length a client controls. Cost: one reading of the monotonic clock.
 pub async fn checkpoint() {
     poll_fn(poll_checkpoint).await;
+}
+
+/// Whether a yield would only give the reactor to other accounts. A task that yields in order to
+/// batch the work of its own account should not do so then.
+pub fn only_others_wait() -> bool {
+    THREAD.with_borrow(|thread| match (&thread.payer.account, &thread.scheduler) {
+        (Some(account), Some(scheduler)) => scheduler.queues.only_others_wait(account),
+        _ => false,
+    })
+}
+
+/// Whether several accounts have recently used the calling thread. Work for all of them should then
+/// prefer short queues to throughput. Always false in a simulation.
+pub fn is_reactor_shared() -> bool {
+    with_scheduler(|scheduler| scheduler.queues.is_shared()).unwrap_or(false)
+}
+
+/// Deducts the estimated cost of `bytes` from the credit of the calling task's account. They pass
+/// through a connection between nodes, which has no account because all keyspaces share it. Without
+/// this, a keyspace with large values would take several shares.
+pub fn charge_transfer(bytes: impl FnOnce() -> usize) {
+    THREAD.with_borrow_mut(|thread| {
+        if let (Some(account), Some(scheduler)) = (&thread.payer.account, &mut thread.scheduler)
+            && scheduler.queues.is_shared()
+        {
+            let time = Duration::from_nanos(bytes() as u64 * TRANSFER_NANOS_PER_BYTE);
+            scheduler.queues.charge(account, TaskClass::Client, time);
+        }
+    });
+}
+
+/// Polls the checkpoint of a connection that has transferred many bytes. One without an account
+/// carries the data of all keyspaces, and yields whenever several of them use the reactor.
+pub(crate) fn poll_transfer_checkpoint(context: &mut Context<'_>) -> Poll<()> {
+    let is_due = current_if(|_| true).is_none() && is_reactor_shared();
+    // The first poll of a yield schedules the wake-up, so the future need not be kept.
+    if is_due { pin!(yield_now()).poll(context) } else { poll_checkpoint(context) }
 }
 
 /// Polls a [`checkpoint`]. If it is pending, the task has been woken already.
@@ -158,12 +198,12 @@ impl ThreadState {
         let Some(scheduler) = &mut self.scheduler else { return };
         let now = Instant::now();
         let mut step = now - std::mem::replace(&mut scheduler.step_began, now);
-        let Some(account) = &self.payer.account else { return };
         let (cpu_before, read_at) = scheduler.cpu_clock;
         if now - read_at >= CPU_CLOCK_INTERVAL {
             scheduler.cpu_clock = (thread_cpu_time(), now);
             step = step.min(scheduler.cpu_clock.0.saturating_sub(cpu_before));
         }
+        let Some(account) = &self.payer.account else { return };
         account.add_cpu(step);
         scheduler.queues.charge(account, self.payer.class, step);
     }

@@ -3,8 +3,12 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::task::Waker;
 
+use futures_util::FutureExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
 use super::queues::RunQueues;
 use super::*;
+use crate::net::{Ends, Stream};
 use crate::{Pool, PoolError, Reactors, spawn, spawn_on, yield_now};
 
 /// Uses CPU time on the calling thread.
@@ -68,6 +72,58 @@ async fn consensus_waits_for_one_quantum_beside_many_tasks_of_its_own_account() 
     let steps = spawn_on(reactors.handle(0), consensus).await.unwrap();
     assert!(steps < 2_000, "{steps} steps ran during 10 yields");
     reactors.stop(Duration::from_secs(60)).await.unwrap();
+}
+
+#[tokio::test]
+async fn quiet_account_waits_for_one_busy_account_at_a_time() {
+    let (reactors, accounts) = (Reactors::start("test", 1).unwrap(), Accounts::default());
+    let busy = (0..20).map(|number| keep_busy(&reactors, &accounts.of(&format!("k{number}")), 4));
+    let busy: Vec<_> = busy.collect();
+    let quiet = accounts.of("quiet").schedule(Box::pin(async move {
+        let steps = || busy.iter().map(|steps| steps.load(Ordering::Relaxed)).sum::<usize>();
+        while steps() < 2_000 {
+            yield_now().await;
+        }
+        assert!(is_reactor_shared() && only_others_wait());
+        let before = steps();
+        for _ in 0..100 {
+            yield_now().await;
+        }
+        (steps() - before) / 100
+    }));
+    let steps = spawn_on(reactors.handle(0), quiet).await.unwrap();
+    assert!(steps < 20, "{steps} steps of 50 µs in each yield");
+    reactors.stop(Duration::from_secs(60)).await.unwrap();
+}
+
+/// Returns whether reading or writing gigabytes yields, although the transport never waits.
+fn transfer_yields(is_write: bool, account: Option<&Account>) -> bool {
+    let ends = Ends::plain("[::1]:1".parse().unwrap(), "[::1]:2".parse().unwrap());
+    let mut stream = Stream::other(tokio::io::join(tokio::io::repeat(0), tokio::io::sink()), ends);
+    let transfer = Box::pin(tokio::task::unconstrained(async move {
+        let mut bytes = vec![0; 32 << 10];
+        for _ in 0..250_000 {
+            match is_write {
+                true => stream.write_all(&bytes).await.unwrap(),
+                false => drop(stream.read_exact(&mut bytes).await.unwrap()),
+            }
+        }
+    }));
+    let account = account.cloned().map(SharedAccount::new).unwrap_or_default();
+    account.schedule(TaskClass::Client, transfer).now_or_never().is_none()
+}
+
+#[tokio::test]
+async fn large_transfers_yield_without_credit_or_on_a_shared_reactor() {
+    for is_write in [false, true] {
+        let (reactors, accounts) = (Reactors::start("test", 1).unwrap(), Accounts::default());
+        let transfers = async move {
+            let (a, b) = (accounts.of("a"), accounts.of("b"));
+            [Some(&a), None, Some(&b), None].map(|account| transfer_yields(is_write, account))
+        };
+        let yields = spawn_on(reactors.handle(0), transfers).await.unwrap();
+        assert_eq!(yields, [true, false, true, true]);
+    }
 }
 
 #[test]

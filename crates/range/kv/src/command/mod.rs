@@ -253,6 +253,16 @@ impl Command {
     pub fn weight(&self) -> usize {
         self.encoded_len() + self.items.len() * ITEM_OVERHEAD_BYTES
     }
+
+    /// Returns the number of its operations. A transaction counts as many as it has.
+    pub fn operations(&self) -> usize {
+        let count = |operation: &Operation| match operation {
+            Operation::Txn(txn) => txn.operations().count(),
+            Operation::Etcd(txn) => txn.operations(),
+            other => other.share().map_or(1, |share| share.txn.operations().count()),
+        };
+        self.items.iter().filter_map(|item| item.operation.as_ref()).map(count).sum()
+    }
 }
 
 /// The session that a command belongs to.

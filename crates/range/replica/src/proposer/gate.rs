@@ -126,6 +126,7 @@ impl Replica {
         let closed = ClosedGate { is_open, held_until: gate.held_until, unsettled };
         let proposal = Proposal {
             command: Command::single(mark).to_bytes(),
+            operations: 0,
             keys_removed: 0,
             lifetime_ms: None,
             gate: Some(Box::new(closed)),

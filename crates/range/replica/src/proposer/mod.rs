@@ -116,6 +116,8 @@ impl ProposalState {
 /// are idle.
 pub(crate) struct Proposal {
     command: Bytes,
+    /// The number of its operations, including the steps of transactions.
+    operations: usize,
     /// About how many keys it removes.
     keys_removed: u64,
     /// The shortest TTL of a key, lease or lock that it may create.
@@ -221,6 +223,7 @@ impl Proposer {
         };
         let proposal = Proposal {
             command: command.to_bytes(),
+            operations: command.operations(),
             keys_removed,
             lifetime_ms: shortest_lifetime_ms(command),
             gate: None,
@@ -284,6 +287,7 @@ impl Proposer {
         let (sender, outcome) = oneshot::channel();
         let proposal = Proposal {
             command: Bytes::new(),
+            operations: 0,
             keys_removed: 0,
             lifetime_ms: None,
             gate: None,

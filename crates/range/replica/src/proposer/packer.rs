@@ -42,6 +42,8 @@ use crate::unapplied::UnappliedTtls;
 /// Maximum number of commands of one entry; bounds the work of packing and apply between two
 /// yields.
 const COMMANDS_PER_ENTRY_MAX: usize = 1_024;
+/// The same for their operations; a command with more goes alone.
+const OPERATIONS_PER_ENTRY_MAX: usize = 2_048;
 /// An upper bound on the bytes of an entry besides its commands.
 const ENTRY_HEAD_BYTES: usize = 1_024;
 /// Number of consecutive entries with a single command after which the packer stops yielding for
@@ -279,7 +281,7 @@ impl Packer {
         // Half of the largest entry leaves space for the headers of many small commands.
         let together_max = ENTRY_BYTES_MAX.min(entry_bytes_max / 2);
         let mut responders = Responders::new();
-        let mut keys_removed = 0u64;
+        let (mut operations, mut keys_removed) = (0, 0u64);
         let mut next = Some(first);
         self.batch.clear();
         while let Some(proposal) = next {
@@ -293,6 +295,7 @@ impl Packer {
             }
             let removed = keys_removed.saturating_add(proposal.keys_removed);
             let is_too_much = self.batch.bytes + proposal.command.len() > together_max
+                || operations + proposal.operations > OPERATIONS_PER_ENTRY_MAX
                 || proposal.keys_removed > 0 && removed > KEYS_PER_ENTRY_MAX;
             // The mark of a consistent cut has to wait for its gate, and so begins the next entry.
             // So does a split.
@@ -304,7 +307,7 @@ impl Packer {
             }
             if proposal.state.mark_proposed() {
                 assert!(proposal.gate.is_none(), "a mark is appended only after its gate opens");
-                keys_removed = removed;
+                (operations, keys_removed) = (operations + proposal.operations, removed);
                 let lifetimes = self.batch.lifetime_ms.into_iter().chain(proposal.lifetime_ms);
                 self.batch.lifetime_ms = lifetimes.min();
                 self.batch.add(proposal.command);

@@ -31,7 +31,7 @@ use holdfast_env::{defect, with_descriptor_retries};
 use holdfast_journal::Journal;
 use holdfast_kv::{ApplyResult, Kind, LogEntry, PreparedEntries, ReadPoint, Reader, StateMachine};
 use holdfast_lsm::Engine;
-use holdfast_runtime::account::TaskClass;
+use holdfast_runtime::account::{TaskClass, charge_transfer};
 use holdfast_runtime::{Pool, PoolError};
 use holdfast_watch::Hub;
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -55,8 +55,9 @@ use crate::split::stall::SeedWait;
 
 /// Entries applied as one engine batch.
 const BATCH_ENTRIES_MAX: usize = 64;
-/// Payload applied as one engine batch, bytes.
-const BATCH_BYTES_MAX: usize = 4 << 20;
+/// Payload at which an engine batch ends, bytes. A batch is one step of the reactor, and this many
+/// bytes can be thousands of small puts.
+const BATCH_BYTES_MAX: usize = 64 << 10;
 
 /// Threads that read the keys of one batch that are not in memory.
 const COLD_READS_MAX: usize = 8;
@@ -419,6 +420,8 @@ impl Machine {
             return Ok(());
         }
         let has_callers = batch.has_callers();
+        // A follower has received the entries, and a leader has usually sent them to two.
+        charge_transfer(|| if has_callers { 2 * batch.bytes } else { batch.bytes });
         let prepared = self.prepare(&batch.entries, has_callers).await?;
         if !prepared.is_heavy() || batch.entries.len() == 1 {
             return self.apply_prepared(batch, prepared).await;

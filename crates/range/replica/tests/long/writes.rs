@@ -158,6 +158,19 @@ async fn commands_that_wait_together_share_entries() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn entry_has_at_most_two_batches_of_a_thousand_puts() {
+    let cluster = Cluster::start(1).await;
+    cluster.put("first", "v").await;
+    let replica = &cluster.leader().await.replica;
+    let before = replica.reader().point().index.0;
+    let batch = Command::batch((0..1_000).map(|i| put_operation(&format!("k{i}"), "v")));
+    for outcome in join_all((0..8).map(|_| replica.propose(&batch, deadline()))).await {
+        outcome.unwrap();
+    }
+    assert!(replica.reader().point().index.0 - before >= 4);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_command_larger_than_an_entry_should_be_goes_alone_and_through() {
     let cluster = Cluster::start(3).await;
     let large = "x".repeat(60 << 10);

@@ -7,11 +7,10 @@
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
 use futures_util::StreamExt;
 use futures_util::future::{Either, select};
-use holdfast_runtime::account::poll_checkpoint;
 use holdfast_runtime::net::{self, Listener};
 use holdfast_runtime::request::{RequestId, contained};
 use holdfast_runtime::{Assignment, Reactors, Stop, sleep, spawn_on};
@@ -23,9 +22,6 @@ use super::connection;
 use super::joining::FrameJoiner;
 use super::limit::{ConnectionLimit, ConnectionPermit};
 use super::port::Port;
-
-/// Bytes that a connection transfers before it checks whether other accounts are due to run.
-const CHECKPOINT_BYTES: usize = 64 * 1024;
 
 /// The server of a client port.
 #[derive(Debug)]
@@ -46,12 +42,14 @@ impl Acceptor {
         // Boxed, so that the stop drops it and closes the listener.
         let accepting = Box::pin(async {
             let mut accepted = pin!(net::accepted(listener));
-            while let Some(stream) = accepted.next().await {
+            let unassigned = self.ports[0].accounts().unassigned();
+            // A connection must not inherit this account, or it would always wait for handshakes.
+            while let Some(stream) = unassigned.clone().schedule(accepted.next()).await {
                 let permit = self.limit.accept(stream.ends().remote.ip()).await;
                 self.start(stream, permit, closing.subscribe());
             }
         });
-        self.stop.or(self.ports[0].accounts().unassigned().clone().schedule(accepting)).await;
+        self.stop.or(accepting).await;
         closing.send_replace(());
         closing.closed().await;
     }
@@ -111,53 +109,40 @@ async fn serve(
     let stream = stream.opened_within(async move {
         stop.or(sleep(net::OPENING_MAX)).await;
     });
-    connection::serve(port.clone(), Counted::new(stream), ends, closing.changed()).await;
+    connection::serve(port.clone(), Filtered::new(stream), ends, closing.changed()).await;
     Ok(())
 }
 
-/// A connection that counts its bytes, so that a large transfer yields to other accounts.
+/// A connection whose incoming bytes pass the two filters.
 #[derive(Debug)]
-struct Counted {
+struct Filtered {
     stream: net::Stream,
     /// Set until the beginning of the connection has been read.
     opening: Option<Opening>,
     /// Merges small frames in the bytes that are read.
     joining: FrameJoiner,
-    /// The bytes read and written since the last checkpoint.
-    unchecked_bytes: usize,
 }
 
-impl Counted {
+impl Filtered {
     fn new(stream: net::Stream) -> Self {
         let opening = Some(Opening::default());
-        Self { stream, opening, joining: FrameJoiner::default(), unchecked_bytes: 0 }
-    }
-
-    /// Polls a checkpoint if one is due before a transfer of `bytes`.
-    fn poll_transfer(&mut self, context: &mut Context<'_>, bytes: usize) -> Poll<()> {
-        if self.unchecked_bytes + bytes > CHECKPOINT_BYTES {
-            ready!(poll_checkpoint(context));
-            self.unchecked_bytes = 0;
-        }
-        Poll::Ready(())
+        Self { stream, opening, joining: FrameJoiner::default() }
     }
 }
 
-impl AsyncRead for Counted {
+impl AsyncRead for Filtered {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        ready!(self.poll_transfer(context, buffer.remaining()));
-        let Self { stream, opening, joining, unchecked_bytes } = &mut *self;
+        let Self { stream, opening, joining } = &mut *self;
         let before = buffer.filled().len();
         let read = match opening {
             Some(state) => read_opening(state, stream, context, buffer),
             None => Pin::new(stream).poll_read(context, buffer),
         };
         opening.take_if(|state| state.is_over());
-        *unchecked_bytes += buffer.filled().len() - before;
         let count = joining.join(&mut buffer.filled_mut()[before..]);
         buffer.set_filled(before + count);
         read
@@ -177,17 +162,13 @@ fn read_opening(
         .unwrap_or_else(|panicked| Poll::Ready(Err(io::Error::other(panicked))))
 }
 
-impl AsyncWrite for Counted {
+impl AsyncWrite for Filtered {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let bytes = &bytes[..bytes.len().min(CHECKPOINT_BYTES)];
-        ready!(self.poll_transfer(context, bytes.len()));
-        let count = ready!(Pin::new(&mut self.stream).poll_write(context, bytes))?;
-        self.unchecked_bytes += count;
-        Poll::Ready(Ok(count))
+        Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -202,11 +183,6 @@ impl AsyncWrite for Counted {
 #[cfg(test)]
 mod tests {
     use std::future::poll_fn;
-
-    use futures_util::FutureExt;
-    use holdfast_runtime::account::Accounts;
-    use holdfast_runtime::net::Ends;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
 
@@ -228,40 +204,5 @@ mod tests {
         let mut buffer = ReadBuf::new(&mut memory);
         let read = poll_fn(|context| read_opening(&mut opening, &mut Breaks, context, &mut buffer));
         assert!(read.await.unwrap_err().to_string().contains("hit a bug in this node"));
-    }
-
-    /// Returns whether `transfer` yields on a reactor, although its transport never waits.
-    async fn yields(transfer: fn(Counted) -> holdfast_runtime::BoxFuture<'static, ()>) -> bool {
-        let ends = Ends::plain("[::1]:1".parse().unwrap(), "[::1]:2".parse().unwrap());
-        let transport = tokio::io::join(tokio::io::repeat(0), tokio::io::sink());
-        let transfer = transfer(Counted::new(net::Stream::other(transport, ends)));
-        let transfer = tokio::task::unconstrained(transfer);
-        let transfer = Accounts::default().unassigned().clone().schedule(transfer);
-        let reactors = Reactors::start("test", 1).unwrap();
-        spawn_on(reactors.handle(0), async { transfer.now_or_never().is_none() }).await.unwrap()
-    }
-
-    #[tokio::test]
-    async fn large_transfers_yield_when_their_account_has_no_credit() {
-        // Enough to outlast the credit of an account many times.
-        const TRANSFERS: usize = 250_000;
-        let write = |mut stream: Counted| {
-            Box::pin(async move {
-                let bytes = vec![0; 1 << 20];
-                for _ in 0..TRANSFERS {
-                    stream.write_all(&bytes).await.unwrap();
-                }
-            }) as _
-        };
-        assert!(yields(write).await);
-        let read = |mut stream: Counted| {
-            Box::pin(async move {
-                let mut bytes = vec![0; 16 * 1024];
-                for _ in 0..TRANSFERS {
-                    stream.read_exact(&mut bytes).await.unwrap();
-                }
-            }) as _
-        };
-        assert!(yields(read).await);
     }
 }

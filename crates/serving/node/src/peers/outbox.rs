@@ -20,7 +20,7 @@ use bytes::Bytes;
 use futures_util::Stream;
 use holdfast_env::lock::Mutex;
 use holdfast_runtime::FairStreams;
-use holdfast_runtime::account::FairQueue;
+use holdfast_runtime::account::{FairQueue, is_reactor_shared};
 use holdfast_wire::peer::v1::forward_request::Work;
 use holdfast_wire::peer::v1::message::Body;
 use holdfast_wire::peer::v1::{
@@ -225,7 +225,11 @@ impl Outbox {
     }
 
     /// Adds the forwarded operations whose callers still wait.
-    fn poll_forwards(&mut self, context: &Context<'_>, frame: &mut FrameBuilder) {
+    fn poll_forwards(&mut self, context: &mut Context<'_>, frame: &mut FrameBuilder) {
+        // Keyspaces alternate only in this queue, not in the buffers behind it.
+        if is_reactor_shared() && self.window.poll_capacity(context).is_pending() {
+            return;
+        }
         for _ in 0..EAGER_ITEMS_MAX {
             if frame.is_full() {
                 return;

@@ -18,11 +18,15 @@ use std::time::Duration;
 use futures_util::task::AtomicWaker;
 use holdfast_env::Clock;
 use holdfast_env::lock::Mutex;
+use holdfast_runtime::account::is_reactor_shared;
 
 use super::outbox::FRAME_BYTES;
 
 /// Longest time that bytes may wait in the buffers between two nodes, besides the transit time.
 const QUEUED_MAX: Duration = Duration::from_millis(250);
+/// The same while keyspaces share the reactor, unless the transit takes longer. The bytes of one
+/// keyspace would otherwise delay all others by [`QUEUED_MAX`].
+const SHARED_QUEUED_MAX: Duration = Duration::from_millis(4);
 /// Bytes that may be in flight on any link.
 const WINDOW_BYTES_MIN: u64 = 256 * 1024;
 /// Maximum number of bytes in flight: as many as the stream's HTTP/2 window.
@@ -90,7 +94,10 @@ impl CongestionWindow {
 
     /// Records that the peer has acknowledged `count`.
     pub(super) fn arrived(&self, count: u64) {
-        self.state.lock().arrived(count, self.clock.monotonic());
+        let mut state = self.state.lock();
+        state.is_shared = is_reactor_shared();
+        state.arrived(count, self.clock.monotonic());
+        drop(state);
         self.waker.wake();
     }
 }
@@ -99,6 +106,8 @@ impl CongestionWindow {
 struct WindowState {
     /// Whether the peer acknowledges counts; `None` until it has said so.
     is_acknowledging: Option<bool>,
+    /// Whether several keyspaces use the stream's reactor.
+    is_shared: bool,
     /// The size of the window.
     bytes_max: u64,
     /// The total of the bytes sent, and of those acknowledged.
@@ -118,6 +127,7 @@ impl Default for WindowState {
     fn default() -> Self {
         Self {
             is_acknowledging: None,
+            is_shared: false,
             bytes_max: WINDOW_BYTES_MIN,
             sent: 0,
             arrived: 0,
@@ -172,18 +182,22 @@ impl WindowState {
         self.arrived += acknowledged;
         self.round_trip_min = self.round_trip_min.min(round_trip);
         let queued = round_trip - self.round_trip_min;
+        let queued_max = match self.is_shared {
+            true => self.round_trip_min.clamp(SHARED_QUEUED_MAX, QUEUED_MAX),
+            false => QUEUED_MAX,
+        };
         // Even a link that is never full shows whether a whole window would get through in time.
         let windows = u32::try_from(self.bytes_max / acknowledged.max(1)).unwrap_or(u32::MAX);
-        let is_quick = round_trip.saturating_mul(windows) < QUEUED_MAX / 2;
+        let is_quick = round_trip.saturating_mul(windows) < queued_max / 2;
         if self.bytes_max == WINDOW_BYTES_MIN && queued >= QUEUED_MAX / 2 {
             // A smaller window was no quicker: the transit time has grown, or the ends are busy.
             self.round_trip_min += queued / 8;
-        } else if queued > QUEUED_MAX {
+        } else if queued > queued_max {
             if count > self.shrunk_at {
                 self.bytes_max = (self.bytes_max / 4 * 3).max(WINDOW_BYTES_MIN);
                 self.shrunk_at = self.sent;
             }
-        } else if is_quick || self.was_full && queued < QUEUED_MAX / 2 {
+        } else if is_quick || self.was_full && queued < queued_max / 2 {
             self.bytes_max = (self.bytes_max + acknowledged).min(WINDOW_BYTES_MAX);
         }
         self.was_full = false;
@@ -197,8 +211,9 @@ mod tests {
     /// Sends as much as the window allows for a minute over a link that carries `rate` bytes a
     /// second, with a round trip of `way`. Returns the longest time that a byte waited in the
     /// second half of that minute, and the bytes sent in it.
-    fn minute(rate: u64, way: Duration) -> (Duration, u64) {
-        let mut state = WindowState { is_acknowledging: Some(true), ..WindowState::default() };
+    fn minute(rate: u64, way: Duration, is_shared: bool) -> (Duration, u64) {
+        let mut state =
+            WindowState { is_acknowledging: Some(true), is_shared, ..WindowState::default() };
         let step = Duration::from_millis(1);
         let (mut now, mut free_at) = (Duration::ZERO, Duration::ZERO);
         let mut is_acknowledging = VecDeque::new();
@@ -228,15 +243,24 @@ mod tests {
     #[test]
     fn a_slow_link_is_used_and_its_buffers_stay_short() {
         for way_ms in [1, 100, 400] {
-            let (waited, carried) = minute(1_000_000, Duration::from_millis(way_ms));
+            let (waited, carried) = minute(1_000_000, Duration::from_millis(way_ms), false);
             assert!(waited < 3 * QUEUED_MAX, "{way_ms} ms: {waited:?}");
             assert!(carried > 24_000_000, "{way_ms} ms: {carried} of 30,000,000 bytes");
         }
     }
 
     #[test]
+    fn link_that_keyspaces_share_is_used_and_delays_them_little() {
+        for way_ms in [1, 20] {
+            let (waited, carried) = minute(50_000_000, Duration::from_millis(way_ms), true);
+            assert!(waited < Duration::from_millis(10 + 2 * way_ms), "{way_ms} ms: {waited:?}");
+            assert!(carried > 1_400_000_000, "{way_ms} ms: {carried} of 1,500,000,000 bytes");
+        }
+    }
+
+    #[test]
     fn a_fast_link_gets_the_whole_window() {
-        let (_, carried) = minute(1_000_000_000, Duration::from_millis(100));
+        let (_, carried) = minute(1_000_000_000, Duration::from_millis(100), false);
         assert!(carried > 30 * 9 * WINDOW_BYTES_MAX, "{carried}");
     }
 

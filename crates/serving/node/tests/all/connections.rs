@@ -2,16 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::future::poll_fn;
+use std::future::{poll_fn, ready};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use holdfast_grpc::{Adapter, Direct};
 use holdfast_node::Platform;
+use holdfast_runtime::account::checkpoint;
 use holdfast_runtime::net::{Net, RealNet, Stream};
-use holdfast_runtime::{BoxFuture, Deadline, timeout};
+use holdfast_runtime::{BoxFuture, Deadline, Tasks, timeout};
 use holdfast_testnode::{eventually, world};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::body::Body;
@@ -222,6 +224,38 @@ async fn client_without_connections_displaces_the_newest_of_a_client_that_has_al
     let page = running.node.metrics().render().unwrap();
     assert!(page.lines().any(|line| line == "holdfast_client_connections 4"), "{page}");
     drop(streams);
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn connection_of_a_keyspace_does_not_wait_behind_handshakes() {
+    const HANDSHAKES: usize = 2_000;
+    let running = Running::on_platform(world(), &["runtime.reactors=1"]).await;
+    running.ready().await;
+    let mut kv = running.kv().await;
+    kv.get(get("k")).await.unwrap();
+    let (storm, steps) = (Tasks::new(), Arc::new(AtomicUsize::new(0)));
+    for steps in std::iter::repeat_n(steps.clone(), HANDSHAKES) {
+        let handshake = Box::pin(async move {
+            loop {
+                std::hint::black_box((0..200_000_u64).map(std::hint::black_box).max());
+                steps.fetch_add(1, Ordering::Relaxed);
+                checkpoint().await;
+            }
+        });
+        let handshake = running.node.gateway().accounts().unassigned().clone().schedule(handshake);
+        storm.spawn_until_stop_on::<()>(running.node.reactors().handle(0), handshake);
+    }
+    let mut fewest = usize::MAX;
+    for _ in 0..5 {
+        eventually("the storm runs", || ready(steps.load(Ordering::Relaxed) > 100)).await;
+        steps.store(0, Ordering::Relaxed);
+        kv.get(get("k")).await.unwrap();
+        fewest = fewest.min(steps.load(Ordering::Relaxed));
+    }
+    assert!(fewest < HANDSHAKES / 2, "a get waited for {fewest} steps of other connections");
+    storm.stop(LIMIT).await.unwrap();
+    drop(kv);
     running.stop().await;
 }
 

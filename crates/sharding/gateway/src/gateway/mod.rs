@@ -26,13 +26,16 @@ use holdfast_env::Entropy;
 use holdfast_model::{ClusterMap, KeyspaceKind, NodeDescriptor, NodeId, RangeId};
 use holdfast_replica::Replica;
 use holdfast_runtime::Deadline;
-use holdfast_runtime::account::{Accounts, Charge, MemoryPool, SharedAccount, TaskClass};
+use holdfast_runtime::account::{
+    Accounts, Charge, MemoryPool, SharedAccount, TaskClass, charge_transfer,
+};
 use holdfast_runtime::net::ConnectionInfo;
 use holdfast_runtime::request::{Panicked, contain};
 use holdfast_wire::peer::v1::forward_request::Work;
 use holdfast_wire::peer::v1::{
     ForwardRequest, ForwardResponse, ForwardWatchRequest, ForwardWatchResponse, KeyspacePort,
 };
+use prost::Message as _;
 use tokio::sync::Semaphore;
 use tonic::codegen::http::HeaderMap;
 
@@ -387,7 +390,11 @@ impl ForwardHandler for Gateway {
             async move { router.serve_forwarded(request).await }.boxed()
         });
         let defect = |Panicked(id)| Err(ApiError::Defect(id));
-        let serving = serving.map(move |served| served.unwrap_or_else(defect));
+        let serving = serving.map(move |served| {
+            let response = served.unwrap_or_else(defect);
+            charge_transfer(|| response.as_ref().map_or(0, |response| response.encoded_len()));
+            response
+        });
         let mut serving = arrived.serve(account.schedule(TaskClass::Client, serving), Outcome::of);
         async move {
             let response = (&mut serving).await.unwrap_or_else(|error| ForwardResponse {
@@ -401,7 +408,8 @@ impl ForwardHandler for Gateway {
 
     fn watch(&self, request: ForwardWatchRequest) -> BoxStream<'static, ForwardWatchResponse> {
         let account = self.account_of(RangeId(request.range_id));
-        let responses = serve_forwarded(&self.services.watches, request).boxed();
+        let responses = serve_forwarded(&self.services.watches, request);
+        let responses = responses.inspect(|it| charge_transfer(|| it.encoded_len())).boxed();
         // The origin opens another watch when this one has ended.
         stream::unfold((responses, account), |(mut responses, account)| async move {
             let response = account.schedule(TaskClass::Client, contain(responses.next())).await;

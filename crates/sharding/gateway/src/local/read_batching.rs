@@ -20,6 +20,7 @@ use std::time::Duration;
 use holdfast_env::lock::Mutex;
 use holdfast_model::RangeId;
 use holdfast_replica::{ReadError, ReadRequest, ReadView, Replica};
+use holdfast_runtime::account::only_others_wait;
 use holdfast_runtime::request::contain;
 use holdfast_runtime::stages::{self, Stage, StageTimes, Timed, Timeline};
 use holdfast_runtime::{Deadline, spawn, yield_now};
@@ -123,7 +124,8 @@ impl<T> BatchLeader<T> {
     /// any more.
     async fn complete(mut self) -> Option<ReadBatch<T>> {
         let mut count = self.count();
-        for _ in 0..YIELDS_MAX {
+        let yields_max = if only_others_wait() { 0 } else { YIELDS_MAX };
+        for _ in 0..yields_max {
             yield_now().await;
             let before = mem::replace(&mut count, self.count());
             if count == before {

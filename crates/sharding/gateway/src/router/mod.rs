@@ -49,11 +49,12 @@ use holdfast_env::Entropy;
 use holdfast_kv as kv;
 use holdfast_model::{NodeId, RangeId, ReplicaRole, millis};
 use holdfast_replica::{Replica, ReplicationState, Role};
-use holdfast_runtime::account::SharedLimit;
+use holdfast_runtime::account::{SharedLimit, charge_transfer};
 use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{Deadline, out_of_line};
 use holdfast_wire::peer::v1 as peer;
 use holdfast_wire::peer::v1::forward_request::Work;
+use prost::Message as _;
 
 use crate::auth::Identity;
 use crate::convert;
@@ -539,11 +540,13 @@ impl Router {
         let attempt = self.failures.attempt(RangeId(request.range_id));
         let range = request.range_id;
         add_trace_id(&mut request);
+        charge_transfer(|| request.encoded_len());
         let sent = self.forward.forward(node, request, left);
         async move {
             let _attempt = stages::attempt(range, node.0);
             let wait = stages::wait(Stage::Forwarding);
             let response = sent.await;
+            charge_transfer(|| response.as_ref().map_or(0, |response| response.encoded_len()));
             wait.end_with(reported_times(response.as_ref().ok().and_then(|it| it.stages)));
             attempt.finish(response.as_ref().is_ok_and(|response| response.error.is_none()));
             response

@@ -14,7 +14,7 @@
 //! Invariants:
 //! * Whether a waiting charge is admitted does not depend on its size, so small ones cannot starve
 //!   a large one. In return, a share can be exceeded by one charge.
-//! * A keyspace that holds nothing never waits.
+//! * A keyspace that holds at most 1/1024 of the pool never waits.
 //! * The charges of one connection and keyspace are admitted in order. Keyspaces take turns, and
 //!   so do their connections.
 //!
@@ -335,7 +335,12 @@ impl Holder {
     fn admitted_share(&self, own_bytes: usize) -> Option<usize> {
         let [_, keyspace, _] = self.held();
         let headroom = self.headroom(own_bytes);
-        (headroom > 0 || keyspace <= own_bytes).then(|| self.connection_share(headroom))
+        // Greedy keyspaces may have used up the reserve, since each can exceed its share.
+        let little_bytes = self.pool().bytes_max / 1024;
+        if keyspace <= own_bytes + little_bytes {
+            return Some(self.connection_share(headroom).max(little_bytes));
+        }
+        (headroom > 0).then(|| self.connection_share(headroom))
     }
 
     /// Whether the holder could take more if it held `own_bytes` less.

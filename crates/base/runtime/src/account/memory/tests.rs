@@ -165,3 +165,14 @@ async fn a_release_in_one_keyspace_admits_the_waiter_of_its_connection_in_anothe
     drop(large);
     assert!(waiting.now_or_never().is_some());
 }
+
+#[test]
+fn small_writes_are_admitted_when_large_ones_have_used_up_the_reserve() {
+    let accounts = accounts(32 * MIB);
+    let admit =
+        |keyspace, bytes| accounts.of(keyspace).charge(MemoryPool::Proposals).try_reserve(bytes);
+    let fill = |keyspace| std::iter::from_fn(|| admit(keyspace, 4 * MIB)).collect::<Vec<_>>();
+    let _large = ["a", "b", "c"].map(fill);
+    assert!(accounts.memory_bytes(MemoryPool::Proposals) >= 32 * MIB);
+    assert_eq!(std::iter::from_fn(|| admit("quiet", 1024)).collect::<Vec<_>>().len(), 33);
+}
