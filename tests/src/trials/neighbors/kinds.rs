@@ -121,7 +121,7 @@ pub(super) const KINDS: &[Kind] = &[
         |i| native!(i, "Kv/Increment", IncrementRequest { key: "counter".into(), delta: 1 }),
     ]),
     kind(Grpc, "session", &[|i| native!(i, "Session/Open", SessionOpenRequest {
-        client_id: format!("{:016x}", i.id()).into(), key: i.key().into()
+        client_id: i.uuid(), key: i.key().into()
     })]),
     kind(Grpc, "lease", &[
         |i| native!(i, "Lease/Grant", LeaseGrantRequest { key: i.new_key().into(), ttl_ms: 2_000 }),
@@ -131,10 +131,10 @@ pub(super) const KINDS: &[Kind] = &[
     ]),
     kind(Grpc, "lock", &[
         |i| native!(i, "Lock/Acquire", LockAcquireRequest {
-            name: i.key().into(), owner: i.new_key().into(), ttl_ms: 2_000, wait: true
+            name: i.key().into(), owner: i.uuid(), ttl_ms: 2_000, wait: true
         }),
         |i| native!(i, "Lock/Release", LockReleaseRequest {
-            name: i.key().into(), owner: i.new_key().into(),
+            name: i.key().into(), owner: i.uuid(),
             fencing_token: i.first::<v1::LockAcquireResponse>().fencing_token
         }),
     ]),
@@ -302,6 +302,11 @@ impl Input {
     /// Returns a number that no other client or round of the load has.
     fn id(&self) -> u64 {
         (self.client as u64) << 32 | self.round as u64
+    }
+
+    /// Returns 16 bytes that no other client or round of the load has.
+    fn uuid(&self) -> Bytes {
+        format!("{:016x}", self.id()).into()
     }
 
     /// Returns up to `count` distinct initial keys, which vary with the client and the round.

@@ -5,7 +5,8 @@
 //! sends the same small requests to a keyspace of that cluster and to the *control*, an otherwise
 //! idle cluster. The control shares the cores, so a difference in latency arises inside the nodes.
 //!
-//! The quiet clients and each neighbor have a thread of their own.
+//! The quiet clients and each neighbor have a thread of their own. Those of the neighbors have a low
+//! priority. They stand for other machines, which would take no CPU time from the nodes.
 
 mod greedy;
 mod kinds;
@@ -20,8 +21,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::{Args, value_parser};
-use holdfast_runtime::Reactors;
-use rustix::process::{Resource, Rlimit, getrlimit, setpriority_process, setrlimit};
+use holdfast_runtime::{Priority, Reactors};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::time::{Instant, sleep};
 
 use super::counter;
@@ -52,8 +53,9 @@ const BUDGETS: [(&str, u64, u64); 6] = [
     ("admission.node_bytes_max", 32, 6),
     ("admission.watch_bytes_max", 128, 1),
 ];
-/// Size of each disk, of which an idle journal takes 204 MiB. Writers can fill the rest in a run.
-const DISK_MIB: u64 = 512;
+/// Size of each disk. It has space for the journal's limit, the headroom file of 64 MiB,
+/// `disk.recover_above_bytes` and four keyspaces within their quotas. History can fill it in a run.
+const DISK_MIB: u64 = 724;
 /// Free disk space below which a node rejects the writes of all keyspaces.
 const DISK_FULL_MIB: u64 = 64;
 const SETTINGS: [&str; 7] = [
@@ -67,9 +69,6 @@ const SETTINGS: [&str; 7] = [
     // Only a fault may change a leader.
     "cluster.balance_leaders=false",
 ];
-/// The `nice` value of the quiet clients' thread. Any delay of that thread would be added to both
-/// latencies, and hide their ratio.
-const QUIET_NICE: i32 = -15;
 const QUOTA: &str = "--quota 16MiB";
 /// Interval between two measurements of the free disk space.
 const POLL: Duration = Duration::from_millis(50);
@@ -200,13 +199,12 @@ async fn measure(
         neighbors.push(add_neighbor(cluster, fleet, neighbor).await?);
     }
     let quiet_thread = Reactors::start("quiet", 1)?;
-    // Linux keeps the priority per thread.
-    quiet_thread.handle(0).spawn(async { setpriority_process(None, QUIET_NICE) }).await??;
     let connect = |target| quiet_thread.handle(0).spawn(quiet::Client::connect(target));
     let (quiet, control) = (connect(quiet).await??, connect(control.clone()).await??);
     let term = quiet_term(cluster).await?;
 
     let greedy_threads = Reactors::start("greedy", neighbors.len())?;
+    greedy_threads.spawn_on_each(|| async { Priority::Background.apply() });
     let mut tallies = Vec::new();
     for (index, (neighbor, (target, data))) in plan.neighbors.iter().zip(&neighbors).enumerate() {
         let _on_its_thread = greedy_threads.handle(index).enter();
