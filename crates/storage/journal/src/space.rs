@@ -173,6 +173,11 @@ impl Spares {
         spare.file.sync_all().at("sync", &spare.path)
     }
 
+    /// Returns the final size of the file that is being allocated.
+    fn growing_bytes(&self) -> Option<u64> {
+        self.growing.as_ref().map(|(spare, _)| spare.bytes)
+    }
+
     fn number(&mut self) -> u32 {
         let number = self.next_number;
         self.next_number = number.checked_add(1).expect("2^32 segments are never used");
@@ -201,7 +206,13 @@ impl Writer {
     pub(crate) fn rotate(&mut self) -> Result<()> {
         self.sync()?;
         while self.spares.files.is_empty() {
-            self.grow_spare(self.options.short_bytes())?;
+            let short_bytes = self.options.short_bytes();
+            let is_long = self.spares.growing_bytes().is_some_and(|bytes| bytes > short_bytes);
+            match self.grow_spare(short_bytes) {
+                // The disk may still have space for a short one.
+                Err(error) if error.is_space() && is_long => {}
+                grown => grown?,
+            }
         }
         self.begin_segment()
     }
@@ -324,7 +335,7 @@ impl Writer {
     /// not prove that the disk has space again, and client writes are rejected until it has.
     pub(crate) fn keep_spares(&mut self) -> Result<bool> {
         let mut state = self.journal.lock();
-        let growing_bytes = self.spares.growing.as_ref().map(|(spare, _)| spare.bytes);
+        let growing_bytes = self.spares.growing_bytes();
         if self.spares.len() >= SPARES && !state.disk_full && growing_bytes.is_none() {
             return Ok(false);
         }
@@ -373,7 +384,7 @@ impl Writer {
                 (Spare { path, file, bytes, filled_bytes: 0 }, 0)
             }
         };
-        let length = allocated_bytes + self.allocation_step(spare.bytes - allocated_bytes);
+        let length = allocated_bytes + self.allocation_step(spare.bytes, allocated_bytes);
         let allocated = spare.file.allocate(length);
         if allocated.is_ok() && length < spare.bytes {
             self.spares.growing = Some((spare, length));
@@ -395,11 +406,13 @@ impl Writer {
         Ok(())
     }
 
-    /// Returns how many of the `missing_bytes` of a file are allocated next. Some file systems need
-    /// over 100 ms for a whole one, and all groups would wait. The steps outpace the log. A disk
-    /// that may be too small gets a single one, or it would be full for longer.
-    fn allocation_step(&self, missing_bytes: u64) -> u64 {
-        let step = ALLOCATION_BYTES_PER_STEP.max(2 * self.spares.round_bytes);
+    /// Returns how much of a file of `bytes` is allocated next. Some file systems need over 100 ms
+    /// for a whole one, and all groups would wait. The file is complete when the current segment is
+    /// half full. A disk that may be too small gets a single step, or it would be full for longer.
+    fn allocation_step(&self, bytes: u64, allocated_bytes: u64) -> u64 {
+        let missing_bytes = bytes - allocated_bytes;
+        let pace = 2 * bytes.div_ceil(self.current.bytes);
+        let step = ALLOCATION_BYTES_PER_STEP.max(pace * self.spares.round_bytes);
         let has_plenty = || {
             let space = self.disk.space(&self.directory);
             space.is_ok_and(|space| space.available_bytes / 2 >= missing_bytes)

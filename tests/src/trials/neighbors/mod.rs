@@ -5,8 +5,8 @@
 //! sends the same small requests to a keyspace of that cluster and to the *control*, an otherwise
 //! idle cluster. The control shares the cores, so a difference in latency arises inside the nodes.
 //!
-//! The quiet clients and each neighbor have a thread of their own. Those of the neighbors have a low
-//! priority. They stand for other machines, which would take no CPU time from the nodes.
+//! The quiet clients and each neighbor have a thread of their own. Those of the neighbors have a
+//! low priority. They stand for other machines, which would take no CPU time from the nodes.
 
 mod greedy;
 mod kinds;

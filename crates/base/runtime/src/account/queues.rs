@@ -62,6 +62,8 @@ struct RunQueue {
     credit_nanos: i64,
     idle_rounds: i64,
     tasks: BTreeMap<Ticket, Waker>,
+    /// Set from the beginning of a round until its tasks are woken. New tasks wait meanwhile.
+    is_due: bool,
     /// Whether the next batch begins with a client's task.
     clients_go_first: bool,
     /// Set while tasks wait, and other accounts use the reactor.
@@ -81,9 +83,9 @@ impl RunQueues {
             return true;
         }
         let index = self.index_of(account);
-        let is_contended = self.is_shared();
+        let is_contended = self.is_contended();
         let queue = &mut self.queues[index];
-        if queue.credit_nanos > 0 {
+        if queue.credit_nanos > 0 && !queue.is_due {
             if let Some(ticket) = ticket.take() {
                 queue.tasks.remove(&ticket);
             }
@@ -116,9 +118,14 @@ impl RunQueues {
         Duration::from_nanos(self.queues[index].credit_nanos.max(0) as u64)
     }
 
-    /// Whether several accounts have recently used the reactor.
-    pub(super) fn is_shared(&self) -> bool {
+    fn is_contended(&self) -> bool {
         self.queues.len() > 1
+    }
+
+    /// Whether several keyspaces have recently used the reactor.
+    pub(super) fn is_shared(&self) -> bool {
+        let mut keyspaces = self.queues.iter().filter(|queue| !queue.account.keyspace().is_empty());
+        keyspaces.nth(1).is_some()
     }
 
     /// Whether tasks wait, but none of `account`.
@@ -130,7 +137,7 @@ impl RunQueues {
     /// Removes the tasks that run next, which are those of the account with the most credit, and
     /// begins a round if necessary. Returns none only if no task waits.
     pub(super) fn next_tasks(&mut self) -> Vec<Waker> {
-        let is_alone = !self.is_shared();
+        let is_alone = !self.is_contended();
         for queue in self.queues.iter_mut().filter(|queue| is_alone || queue.tasks.is_empty()) {
             queue.waiting = None;
         }
@@ -148,10 +155,11 @@ impl RunQueues {
 
     /// Begins as many rounds as it takes to turn a debt of `debt_nanos` into credit.
     fn pay_off(&mut self, debt_nanos: i64) {
-        let quantum = if self.is_shared() { QUANTUM_NANOS } else { SOLE_QUANTUM_NANOS };
+        let quantum = if self.is_contended() { QUANTUM_NANOS } else { SOLE_QUANTUM_NANOS };
         let rounds = debt_nanos / quantum + 1;
         self.queues.retain_mut(|queue| {
             queue.credit_nanos += rounds * quantum;
+            queue.is_due = !queue.tasks.is_empty();
             if queue.tasks.is_empty() {
                 queue.credit_nanos = queue.credit_nanos.min(SAVED_NANOS_MAX);
                 queue.idle_rounds += rounds;
@@ -170,6 +178,7 @@ impl RunQueues {
                 credit_nanos: SAVED_NANOS_MAX,
                 idle_rounds: 0,
                 tasks: BTreeMap::new(),
+                is_due: false,
                 clients_go_first: false,
                 waiting: None,
             });
@@ -188,6 +197,7 @@ impl RunQueue {
     /// that catches up would otherwise use the credit of every round.
     fn take_batch(&mut self, tasks_max: usize) -> Vec<Waker> {
         let mut batch = Vec::new();
+        self.is_due = false;
         if self.clients_go_first
             && let Some((&ticket, _)) = self.tasks.range((TaskClass::Client, 0)..).next()
         {

@@ -88,8 +88,8 @@ pub fn only_others_wait() -> bool {
     })
 }
 
-/// Whether several accounts have recently used the calling thread. Work for all of them should then
-/// prefer short queues to throughput. Always false in a simulation.
+/// Whether several keyspaces have recently used the calling thread. Work for all of them should
+/// then prefer short queues to throughput. Always false in a simulation.
 pub fn is_reactor_shared() -> bool {
     with_scheduler(|scheduler| scheduler.queues.is_shared()).unwrap_or(false)
 }

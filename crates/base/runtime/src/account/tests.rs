@@ -155,6 +155,23 @@ fn replica_tasks_precede_clients_in_every_second_round() {
     assert!(queues.admit(&account, TaskClass::Client, &mut None, Waker::noop()), "no debt");
 }
 
+#[test]
+fn new_task_does_not_use_the_credit_for_which_older_ones_wait() {
+    let (mut queues, accounts) = (RunQueues::default(), Accounts::default());
+    let [a, b] = ["a", "b"].map(|name| accounts.of(name));
+    let admit = |queues: &mut RunQueues, account| {
+        queues.admit(account, TaskClass::Client, &mut None, Waker::noop())
+    };
+    for (account, micros) in [(&a, 2_010), (&b, 2_100)] {
+        queues.charge(account, TaskClass::Client, Duration::from_micros(micros));
+        assert!(!admit(&mut queues, account));
+    }
+    assert_eq!(queues.next_tasks().len(), 1);
+    assert!(admit(&mut queues, &a) && !admit(&mut queues, &b));
+    assert_eq!(queues.next_tasks().len(), 2);
+    assert!(admit(&mut queues, &b));
+}
+
 #[tokio::test]
 async fn connection_follows_its_request_and_tasks_inherit_the_account() {
     let accounts = Accounts::default();

@@ -257,9 +257,9 @@ impl Command {
     /// Returns the number of its operations. A transaction counts as many as it has.
     pub fn operations(&self) -> usize {
         let count = |operation: &Operation| match operation {
-            Operation::Txn(txn) => txn.operations().count(),
-            Operation::Etcd(txn) => txn.operations(),
-            other => other.share().map_or(1, |share| share.txn.operations().count()),
+            Operation::Txn(txn) => txn.size(),
+            Operation::Etcd(txn) => txn.size().0,
+            other => other.share().map_or(1, |share| share.txn.size()),
         };
         self.items.iter().filter_map(|item| item.operation.as_ref()).map(count).sum()
     }

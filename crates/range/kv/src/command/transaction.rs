@@ -45,6 +45,15 @@ impl Txn {
         self.success.iter().chain(&self.failure).filter_map(|step| step.operation.as_ref())
     }
 
+    /// Returns the number of all compares and steps, including those of nested transactions.
+    pub(crate) fn size(&self) -> usize {
+        let size = |operation: &TxnOperation| match operation {
+            TxnOperation::Txn(nested) => nested.size(),
+            _ => 1,
+        };
+        self.compares.len() + self.operations().map(size).sum::<usize>()
+    }
+
     /// Whether a read of either branch must cover all ranges (shards); see
     /// [`RangeRead::covers_all`].
     pub fn covers_all(&self) -> bool {

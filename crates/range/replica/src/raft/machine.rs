@@ -31,7 +31,7 @@ use holdfast_env::{defect, with_descriptor_retries};
 use holdfast_journal::Journal;
 use holdfast_kv::{ApplyResult, Kind, LogEntry, PreparedEntries, ReadPoint, Reader, StateMachine};
 use holdfast_lsm::Engine;
-use holdfast_runtime::account::{TaskClass, charge_transfer};
+use holdfast_runtime::account::{TaskClass, charge_transfer, is_reactor_shared};
 use holdfast_runtime::{Pool, PoolError};
 use holdfast_watch::Hub;
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -58,6 +58,9 @@ const BATCH_ENTRIES_MAX: usize = 64;
 /// Payload at which an engine batch ends, bytes. A batch is one step of the reactor, and this many
 /// bytes can be thousands of small puts.
 const BATCH_BYTES_MAX: usize = 64 << 10;
+
+/// A batch of this many bytes is long if keyspaces share the reactor. Copying it takes a while.
+const SHARED_LONG_BYTES_MIN: usize = 512 << 10;
 
 /// Threads that read the keys of one batch that are not in memory.
 const COLD_READS_MAX: usize = 8;
@@ -381,16 +384,17 @@ impl Machine {
     /// returns whether the batch was long.
     async fn apply_entries(
         &self,
-        entries: &[LogEntry],
+        (entries, bytes): (&[LogEntry], usize),
         mut prepared: Box<PreparedEntries>,
         has_callers: bool,
     ) -> io::Result<(ApplyResult, bool)> {
+        let is_large = bytes >= SHARED_LONG_BYTES_MIN && is_reactor_shared();
         let pools = &self.apply_pools;
         let long = if prepared.is_bulk() { &pools.bulk } else { &pools.long };
         loop {
             let journal_position = self.journal.logical_end();
             let state = self.state.clone();
-            let is_long = prepared.is_long();
+            let is_long = is_large || prepared.is_long();
             let apply =
                 move || state.with(|state| state.apply_prepared(*prepared, journal_position));
             let applied = match is_long {
@@ -442,7 +446,8 @@ impl Machine {
         prepared: Box<PreparedEntries>,
     ) -> io::Result<()> {
         let has_callers = batch.has_callers();
-        let (result, is_long) = self.apply_entries(&batch.entries, prepared, has_callers).await?;
+        let entries = (&batch.entries[..], batch.bytes);
+        let (result, is_long) = self.apply_entries(entries, prepared, has_callers).await?;
         let ApplyResult { outcomes, revisions, events, grants, config, point, .. } = result;
         if let Some(config) = config {
             self.progress.epoch.store(config.epoch.0, Ordering::Release);

@@ -189,7 +189,7 @@ impl WindowState {
         // Even a link that is never full shows whether a whole window would get through in time.
         let windows = u32::try_from(self.bytes_max / acknowledged.max(1)).unwrap_or(u32::MAX);
         let is_quick = round_trip.saturating_mul(windows) < queued_max / 2;
-        if self.bytes_max == WINDOW_BYTES_MIN && queued >= QUEUED_MAX / 2 {
+        if self.bytes_max == WINDOW_BYTES_MIN && queued >= queued_max / 2 {
             // A smaller window was no quicker: the transit time has grown, or the ends are busy.
             self.round_trip_min += queued / 8;
         } else if queued > queued_max {
@@ -277,9 +277,16 @@ mod tests {
 
     #[test]
     fn ends_that_are_busy_leave_a_quick_link_its_window() {
-        let mut state = WindowState { is_acknowledging: Some(true), ..WindowState::default() };
+        assert_eq!(window_after_slowdown(300, false), WINDOW_BYTES_MAX);
+        assert_eq!(window_after_slowdown(30, true), WINDOW_BYTES_MAX);
+    }
+
+    /// Returns the window of a full link whose round trip has grown from 1 ms to `slow_ms`.
+    fn window_after_slowdown(slow_ms: u64, is_shared: bool) -> u64 {
+        let mut state =
+            WindowState { is_acknowledging: Some(true), is_shared, ..WindowState::default() };
         let mut now = Duration::ZERO;
-        for took_ms in std::iter::once(1).chain(std::iter::repeat_n(300, 200)) {
+        for took_ms in std::iter::once(1).chain(std::iter::repeat_n(slow_ms, 200)) {
             let mut count = 0;
             while state.has_capacity() {
                 count = state.sent(state.frame_bytes() as u64, now);
@@ -287,7 +294,7 @@ mod tests {
             now += Duration::from_millis(took_ms);
             state.arrived(count, now);
         }
-        assert_eq!(state.bytes_max, WINDOW_BYTES_MAX);
+        state.bytes_max
     }
 
     #[test]

@@ -143,16 +143,16 @@ async fn keyspaces_take_turns_however_many_of_their_connections_wait() {
         charge.resize(bytes);
         charge
     };
-    let (full, _held) = (charge("other", 64 * MIB), [charge("greedy", 1), charge("quiet", 1)]);
+    let (full, _held) = (charge("other", 64 * MIB), [charge("greedy", MIB), charge("quiet", MIB)]);
     let alone = |keyspace| request(&accounts, keyspace, &ConnectionMemory::default());
     let requests: Vec<_> = ["greedy"; 1_000].into_iter().chain(["quiet"]).map(alone).collect();
     let mut waits: Vec<_> = requests.iter().map(|one| Box::pin(one.reserve(8 * MIB))).collect();
     assert!(waits.iter_mut().all(|wait| wait.now_or_never().is_none()));
     drop(full);
-    assert_eq!(accounts.of("quiet").usage().memory_bytes, (8 << 20) + 1);
-    assert_eq!(accounts.of("greedy").usage().memory_bytes, (48 << 20) + 1);
+    assert_eq!(accounts.of("quiet").usage().memory_bytes, 9 << 20);
+    assert_eq!(accounts.of("greedy").usage().memory_bytes, 49 << 20);
     drop(waits);
-    assert_eq!(accounts.memory_bytes(MemoryPool::Responses), 2);
+    assert_eq!(accounts.memory_bytes(MemoryPool::Responses), 2 * MIB);
 }
 
 #[tokio::test(start_paused = true)]
