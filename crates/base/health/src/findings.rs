@@ -129,7 +129,7 @@ fn quotas(map: &ClusterMap, assessment: &Assessment) -> Vec<String> {
         let reason = match range.availability {
             Availability::QuotaReached => {
                 "its quota is reached; delete data, compact its history, or raise the quota with \
-                 `holdfast keyspace alter`"
+                 `holdfast keyspace alter` (--quota, --quota-keys or --quota-retained)"
             }
             Availability::Alarm => "an alarm is raised; see `etcdctl alarm list`",
             _ => continue,

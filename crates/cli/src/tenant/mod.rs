@@ -123,6 +123,7 @@ async fn alter(cli: &Cli, cluster: ClusterState, arguments: &AlterTenant) -> Res
     let cluster = cluster.after_change(cli).await?;
     let tenant = cluster.required(name)?;
     warnings::print_for_change(&cluster, Some(&before), tenant).await;
+    cluster.keyspace(name).inspect(|keyspace| storage::note_unlimited_history(keyspace, *storage));
     let mut document = report::document(&cluster, tenant);
     document["altered"] = true.into();
     say(cli, &format!("tenant {name} altered: {}", report::summary(&cluster, tenant)), &document)

@@ -8,7 +8,7 @@ use anyhow::Result;
 use holdfast_backup::format::format_time;
 use holdfast_model::KeyspaceDescriptor;
 use holdfast_runtime::tls::date;
-use holdfast_wire::v1::Tenant;
+use holdfast_wire::v1::{Keyspace, Tenant};
 use serde_json::{Value, json};
 
 use super::flags::urls;
@@ -107,7 +107,7 @@ pub fn document(cluster: &ClusterState, tenant: &Tenant) -> Value {
 fn cells(cluster: &ClusterState, tenant: &Tenant) -> [String; 5] {
     let limit = |count: u64| if count == 0 { "unlimited".into() } else { count.to_string() };
     let cells = [
-        cluster.keyspace(&tenant.name).map(|keyspace| size_text(keyspace.quota_bytes)),
+        cluster.keyspace(&tenant.name).map(quota_text),
         history(cluster, tenant),
         watches(cluster, tenant).map(limit),
         Some(connections(tenant).to_string()),
@@ -116,11 +116,21 @@ fn cells(cluster: &ClusterState, tenant: &Tenant) -> [String; 5] {
     cells.map(|cell| cell.unwrap_or_else(|| "-".into()))
 }
 
+/// Returns the quota, and the one on retained bytes if that differs.
+fn quota_text(keyspace: &Keyspace) -> String {
+    let quota = size_text(keyspace.quota_bytes);
+    match keyspace.limits.unwrap_or_default().retained_bytes() {
+        bytes if bytes == 0 || bytes == keyspace.quota_bytes => quota,
+        bytes => format!("{quota} ({} retained)", size_text(bytes)),
+    }
+}
+
 /// Returns the limits that have no cell.
 fn other_limits(cluster: &ClusterState, tenant: &Tenant) -> String {
     let keyspace = cluster.keyspace(&tenant.name).cloned().unwrap_or_default();
     let mut requests = keyspace.request_limits();
     requests.watches = None;
+    requests.retained_bytes.take_if(|bytes| *bytes != keyspace.quota_bytes);
     let limits = KeyspaceDescriptor::try_from(keyspace).map(|keyspace| keyspace.limits);
     limits_text(limits.unwrap_or_default(), requests)
 }

@@ -76,6 +76,14 @@ pub async fn alter(cli: &Cli, name: &str, given: TenantStorage, is_confirmed: bo
     keyspace::alter(cli, name, changes, splitting, given.limits, is_confirmed).await.map(drop)
 }
 
+/// Notes that a quota that was just given leaves the history of `keyspace` unlimited.
+pub fn note_unlimited_history(keyspace: &v1::Keyspace, given: TenantStorage) {
+    let is_unlimited = keyspace.limits.unwrap_or_default().retained_bytes() == 0;
+    if is_unlimited && given.quota > Some(0) && given.limits.quota_retained.is_none() {
+        output::note("the quota does not limit history and leases; --quota-retained does");
+    }
+}
+
 /// Whether `keyspace` has all settings that are given.
 pub fn has_settings(keyspace: &v1::Keyspace, given: TenantStorage) -> bool {
     let limits = keyspace.limits.unwrap_or_default();

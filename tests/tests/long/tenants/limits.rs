@@ -82,6 +82,21 @@ fn a_tenant_at_its_limits_gets_clear_errors_and_its_neighbour_none() {
 }
 
 #[test]
+fn retained_quota_that_differs_from_the_quota_is_reported() {
+    scenario(Options::nodes(1).left_empty(), async |cluster| {
+        let fleet = Fleet::bootstrap(cluster, |_| Vec::new()).await?;
+        fleet.add("blue", "--quota 8MiB").await?;
+        fleet.cli.ok("tenant alter blue --quota 0")?;
+        let altered = fleet.cli.ok("tenant alter blue --quota 4MiB")?;
+        ensure!(altered.stderr.contains("does not limit history"), "{}", altered.stderr);
+        fleet.cli.ok("tenant alter blue --quota-retained 2MiB")?;
+        let list = fleet.cli.ok("tenant list")?.text();
+        ensure!(list.contains("4MiB (2MiB retained)"), "{list}");
+        Ok(())
+    });
+}
+
+#[test]
 fn stalled_uploads_and_downloads_of_a_tenant_leave_memory_to_its_neighbour() {
     let options = Options::nodes(1).left_empty().set("admission.node_bytes_max=64MiB");
     scenario(options, async |cluster| {

@@ -53,7 +53,7 @@ fn purged_segments_are_used_again_oldest_first() {
 fn appends_are_written_while_a_segment_is_allocated() {
     const MIB: u64 = 1 << 20;
     let options = JournalOptions { segment_bytes: 8 * MIB, limit_bytes: 64 * MIB, ..small() };
-    let mut rig = Rig::new(options);
+    let mut rig = Rig::new(options.clone());
     let g = rig.create(1);
     let total = |rig: &Rig| -> u64 {
         let files = rig.disk.list(Path::new(DIR)).unwrap();
