@@ -106,6 +106,8 @@ fn the_only_replica_resumes_with_all_writes_once_its_files_are_intact_again() {
         let client = cluster.client().await?;
         client.put("flushed", "v").await?;
         let (_, range) = cluster.leader_of(&client, "flushed").await?;
+        // A node that is stopped before the end of its start does not flush.
+        cluster.node(1).logs("serving client=").await?;
         cluster.node_mut(1).stop().await?;
         cluster.node_mut(1).start()?;
         client.put("only in the log", "v").await?;
