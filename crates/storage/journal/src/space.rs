@@ -109,8 +109,6 @@ pub(crate) struct Spares {
     retry_at: Duration,
     /// Bytes written since a fresh file was filled last.
     written_bytes: u64,
-    /// Bytes written since the last maintenance.
-    round_bytes: u64,
 }
 
 /// Live entries of one group that are to be moved out of the oldest segment.
@@ -141,10 +139,9 @@ impl Spares {
         FileName::Spare(self.number()).path(directory)
     }
 
-    /// Counts `bytes` written to the log: fresh files are allocated and filled at its pace.
+    /// Counts `bytes` written to the log: fresh files are filled at its pace.
     pub(crate) fn note_written(&mut self, bytes: u64) {
         self.written_bytes += bytes;
-        self.round_bytes += bytes;
     }
 
     /// Number of files that are longer than `bytes`.
@@ -255,7 +252,6 @@ impl Writer {
         let mut busy = self.free_oldest()?;
         busy |= self.adapt_segment_size()?;
         busy |= self.keep_spares()?;
-        self.spares.round_bytes = 0;
         busy |= self.fill_spare()?;
         busy |= self.move_oldest()?;
         busy |= self.sweep_step();
@@ -339,6 +335,10 @@ impl Writer {
         if self.spares.len() >= SPARES && !state.disk_full && growing_bytes.is_none() {
             return Ok(false);
         }
+        let has_time = |(spare, done): &(Spare, u64)| self.overdue_bytes(spare.bytes, *done) == 0;
+        if state.queue.urgent && self.spares.growing.as_ref().is_some_and(has_time) {
+            return Ok(false);
+        }
         self.publish_free_space(&mut state);
         let left = state.bytes_left();
         drop(state);
@@ -407,17 +407,23 @@ impl Writer {
     }
 
     /// Returns how much of a file of `bytes` is allocated next. Some file systems need over 100 ms
-    /// for a whole one, and all groups would wait. The file is complete when the current segment is
-    /// half full. A disk that may be too small gets a single step, or it would be full for longer.
+    /// for a whole one, and all groups would wait. A disk that may be too small gets a single step,
+    /// or it would be full for longer.
     fn allocation_step(&self, bytes: u64, allocated_bytes: u64) -> u64 {
         let missing_bytes = bytes - allocated_bytes;
-        let pace = 2 * bytes.div_ceil(self.current.bytes);
-        let step = ALLOCATION_BYTES_PER_STEP.max(pace * self.spares.round_bytes);
+        let step = ALLOCATION_BYTES_PER_STEP.max(self.overdue_bytes(bytes, allocated_bytes));
         let has_plenty = || {
             let space = self.disk.space(&self.directory);
             space.is_ok_and(|space| space.available_bytes / 2 >= missing_bytes)
         };
         if step < missing_bytes && has_plenty() { step } else { missing_bytes }
+    }
+
+    /// Returns by how much the allocation of a file of `bytes` is behind. At the latest, it begins
+    /// when the current segment is a quarter full, and ends at three quarters.
+    fn overdue_bytes(&self, bytes: u64, allocated_bytes: u64) -> u64 {
+        let written_bytes = self.offset.saturating_sub(self.current.bytes / 4);
+        (2 * written_bytes * bytes / self.current.bytes).saturating_sub(allocated_bytes)
     }
 
     /// Fills a part of a fresh file: writing to allocated but unwritten space would change metadata

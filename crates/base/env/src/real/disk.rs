@@ -11,6 +11,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::fs::{Advice, FallocateFlags, FlockOperation, OFlags};
 use rustix::io::ReadWriteFlags;
@@ -27,8 +28,9 @@ const FILL_BYTES: usize = 32 * 1024;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
+/// An open file, and the length up to which this handle has allocated it.
 #[derive(Debug)]
-struct RealFile(fs::File);
+struct RealFile(fs::File, AtomicU64);
 
 #[derive(Debug)]
 struct RealLock(#[allow(dead_code)] fs::File);
@@ -105,12 +107,18 @@ impl File for RealFile {
     }
 
     fn set_len(&self, length: u64) -> io::Result<()> {
+        self.1.fetch_min(length, Ordering::Relaxed);
         self.0.set_len(length)
     }
 
     fn allocate(&self, length: u64) -> io::Result<()> {
-        match rustix::fs::fallocate(&self.0, FallocateFlags::empty(), 0, length) {
-            Ok(()) => Ok(()),
+        // Some file systems visit every page of the range, even those that are allocated.
+        let start = Some(self.1.load(Ordering::Relaxed)).filter(|end| *end < length).unwrap_or(0);
+        match rustix::fs::fallocate(&self.0, FallocateFlags::empty(), start, length - start) {
+            Ok(()) => {
+                self.1.store(length, Ordering::Relaxed);
+                Ok(())
+            }
             // Some file systems cannot reserve; a longer file is the best they offer.
             Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => {
                 if self.len()? < length { self.0.set_len(length) } else { Ok(()) }
@@ -156,7 +164,7 @@ impl Disk for RealDisk {
             // `read_from_page_cache`. Only the owner of a file may turn it off.
             let _ = rustix::fs::fcntl_setfl(&file, OFlags::NOATIME);
         }
-        Ok(Arc::new(RealFile(file)))
+        Ok(Arc::new(RealFile(file, AtomicU64::new(0))))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {

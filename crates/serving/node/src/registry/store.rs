@@ -33,6 +33,8 @@ const WRITER_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The same while it is full. Nothing notifies the writer when disk space becomes free, or when a
 /// segment loses its last reader.
 const FULL_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Its longest pause between two steps of maintenance.
+const MAINTENANCE_PAUSE_MAX: Duration = Duration::from_millis(10);
 
 /// The node's access to disk, clocks and randomness.
 #[derive(Clone, Debug)]
@@ -114,6 +116,7 @@ impl NodeStorage {
         let work = JournalWork {
             journal: journal.clone(),
             writer,
+            clock: environment.clock.clone(),
             is_stopping: is_stopping.clone(),
             fatal,
         };
@@ -286,6 +289,7 @@ struct JournalWork {
     journal: Arc<Journal>,
     writer: Writer,
     is_stopping: Arc<AtomicBool>,
+    clock: Arc<dyn Clock>,
     fatal: Fatal,
 }
 
@@ -293,8 +297,10 @@ impl Work for JournalWork {
     fn step(&mut self) -> NextStep {
         // Only simulations choose this: the write and its sync are then separate steps.
         let is_split = buggify::is_chosen(Variant::SlowSync);
+        let began = self.clock.monotonic();
         match if is_split { self.writer.half_step() } else { self.writer.step() } {
-            Ok(Step::Wrote { .. } | Step::Unsynced | Step::Maintained) => NextStep::Again,
+            Ok(Step::Maintained) => self.after_maintenance(began),
+            Ok(Step::Wrote { .. } | Step::Unsynced) => NextStep::Again,
             Ok(Step::Idle { next: None }) if self.is_stopping.load(Ordering::Acquire) => {
                 NextStep::End
             }
@@ -309,8 +315,22 @@ impl Work for JournalWork {
         }
     }
 
-    fn wait(&mut self, _next: NextStep) {
-        self.writer.wait(pause(&self.journal));
+    fn wait(&mut self, next: NextStep) {
+        if let NextStep::Wait(pause) = next {
+            self.writer.wait(pause);
+        }
+    }
+}
+
+impl JournalWork {
+    /// Pauses after a step of maintenance, until an append arrives. Preparing a segment would
+    /// otherwise occupy a core and the disk. There is no pause while clients lack space.
+    fn after_maintenance(&self, began: Duration) -> NextStep {
+        let step = self.clock.monotonic().saturating_sub(began);
+        if step.is_zero() || !self.journal.accepts_writes() || self.journal.is_catching_up(0) {
+            return NextStep::Again;
+        }
+        NextStep::Wait((3 * step).min(MAINTENANCE_PAUSE_MAX))
     }
 }
 

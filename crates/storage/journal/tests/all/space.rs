@@ -64,7 +64,7 @@ fn appends_are_written_while_a_segment_is_allocated() {
     while total(&rig) < first + 12 * MIB {
         let before = total(&rig);
         last += 1;
-        rig.journal.append(g, entries(1, last..last + 1, 100_000), ignore()).unwrap();
+        rig.journal.append(g, entries(1, last..last + 1, 700_000), ignore()).unwrap();
         assert!(matches!(rig.writer.step().unwrap(), Step::Wrote { .. }));
         assert!(total(&rig) - before <= MIB, "entry {last}");
     }
