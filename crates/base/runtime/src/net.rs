@@ -50,7 +50,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 #[cfg(target_os = "linux")]
 const USER_TIMEOUT: Duration = Duration::from_secs(120);
 /// Bytes that a connection transfers before it lets other accounts use its reactor.
-const CHECKPOINT_BYTES: usize = 128 * 1024;
+const CHECKPOINT_BYTES: usize = 64 * 1024;
 /// Length of the preface with which every HTTP/2 connection begins.
 const PREFACE_BYTES: usize = 24;
 /// Time after which the next address of a name is tried while the previous attempt continues.

@@ -14,6 +14,7 @@
 mod fair_queue;
 mod limit;
 mod memory;
+mod preemption;
 mod queues;
 mod reactor;
 mod scheduled;
@@ -38,6 +39,7 @@ use memory::{Holdings, Pools};
 pub use queues::TaskClass;
 pub use reactor::{
     charge_transfer, checkpoint, is_reactor_shared, only_others_wait, poll_checkpoint,
+    thread_cpu_time,
 };
 pub(crate) use reactor::{poll_transfer_checkpoint, schedule};
 pub use scheduled::{Scheduled, SharedAccount};

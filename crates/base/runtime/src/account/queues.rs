@@ -7,7 +7,7 @@
 //! tasks wait for one quantum, however many accounts are busy and however many tasks those have.
 //!
 //! Invariants:
-//! * A reactor is never idle while a task waits, so one account alone may use all of it.
+//! * A round begins whenever all waiting accounts need one, so one alone may use the whole reactor.
 //! * Waiting tasks of one account and class run in the order in which they began to wait.
 //!
 //! Source: Shreedhar and Varghese, "Efficient fair queuing using deficit round robin", 1995.
@@ -126,6 +126,14 @@ impl RunQueues {
     pub(super) fn is_shared(&self) -> bool {
         let mut keyspaces = self.queues.iter().filter(|queue| !queue.account.keyspace().is_empty());
         keyspaces.nth(1).is_some()
+    }
+
+    /// Whether the accounts that wait have used up their credit, and another keyspace has not.
+    pub(super) fn has_unused_share(&self) -> bool {
+        let waiting = self.queues.iter().filter(|queue| !queue.tasks.is_empty());
+        let mut keyspaces = self.queues.iter().filter(|queue| !queue.account.keyspace().is_empty());
+        waiting.map(|queue| queue.credit_nanos).max().is_some_and(|credit| credit <= 0)
+            && keyspaces.any(|queue| queue.credit_nanos > 0)
     }
 
     /// Whether tasks wait, but none of `account`.

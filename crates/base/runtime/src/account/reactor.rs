@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::Account;
+use super::preemption::Preemption;
 use super::queues::{RunQueues, TaskClass, Ticket};
 use super::scheduled::Payer;
 use crate::yield_now;
@@ -19,8 +20,10 @@ use crate::yield_now;
 const STEP_MIN: Duration = Duration::from_micros(250);
 /// Shortest interval between two readings of the thread's CPU clock, which take a system call.
 const CPU_CLOCK_INTERVAL: Duration = Duration::from_micros(250);
-/// The approximate CPU time for copying and encrypting a byte, and passing it to the kernel.
-const TRANSFER_NANOS_PER_BYTE: u64 = 2;
+/// While keyspaces share the reactor, the clock is also read after each step of this length.
+const SHARED_CHECKED_STEP_MIN: Duration = Duration::from_micros(50);
+/// The approximate CPU time for sending or receiving a byte, and writing it to the journal.
+const TRANSFER_NANOS_PER_BYTE: u64 = 6;
 
 thread_local! {
     static THREAD: RefCell<ThreadState> =
@@ -50,9 +53,19 @@ pub(crate) async fn schedule() {
     let queues = RunQueues::default();
     let scheduler = Scheduler { queues, step_began: now, cpu_clock, idle: None };
     THREAD.with_borrow_mut(|thread| thread.scheduler = Some(scheduler));
+    let mut preemption = Preemption::default();
     loop {
+        let began = is_reactor_shared().then(|| (Instant::now(), thread_cpu_time()));
         // The tasks that need no credit run first, and the reactor polls its sockets and timers.
         yield_now().await;
+        if let Some((time, cpu_time)) = began {
+            preemption.record(time.elapsed(), thread_cpu_time() - cpu_time);
+            if with_scheduler(|scheduler| scheduler.queues.has_unused_share()) == Some(true)
+                && let Some(pause) = preemption.take_pause()
+            {
+                crate::sleep(pause).await;
+            }
+        }
         let tasks = with_scheduler(|scheduler| scheduler.queues.next_tasks()).unwrap_or_default();
         if tasks.is_empty() {
             until_a_task_waits().await;
@@ -192,16 +205,19 @@ impl ThreadState {
         std::mem::swap(&mut self.payer, payer);
     }
 
-    /// Charges the step in progress, and begins the next. The CPU clock caps a long step, so that
-    /// an account does not pay for the time in which the kernel ran another thread.
+    /// Charges the step in progress, and begins the next. Time in which the kernel ran another
+    /// thread is not charged. The step that makes a reading due most likely contains it.
     fn charge_step(&mut self) {
         let Some(scheduler) = &mut self.scheduler else { return };
         let now = Instant::now();
         let mut step = now - std::mem::replace(&mut scheduler.step_began, now);
         let (cpu_before, read_at) = scheduler.cpu_clock;
-        if now - read_at >= CPU_CLOCK_INTERVAL {
+        if now - read_at >= CPU_CLOCK_INTERVAL
+            || step >= SHARED_CHECKED_STEP_MIN && scheduler.queues.is_shared()
+        {
             scheduler.cpu_clock = (thread_cpu_time(), now);
-            step = step.min(scheduler.cpu_clock.0.saturating_sub(cpu_before));
+            let used = scheduler.cpu_clock.0.saturating_sub(cpu_before);
+            step = step.saturating_sub((now - read_at).saturating_sub(used));
         }
         let Some(account) = &self.payer.account else { return };
         account.add_cpu(step);
@@ -209,6 +225,7 @@ impl ThreadState {
     }
 }
 
-pub(super) fn thread_cpu_time() -> Duration {
+/// Returns the CPU time that the calling thread has used. Cost: a system call.
+pub fn thread_cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }

@@ -17,7 +17,7 @@ fn burn(micros: u64) {
     while reactor::thread_cpu_time() < until {}
 }
 
-/// Runs `work` for `account` on a thread that is not a reactor.
+/// Runs `work` for `account` on the calling thread.
 async fn on_behalf_of<T>(account: &Account, work: impl FnOnce() -> T) -> T {
     account.clone().schedule(Box::pin(async { work() })).await
 }
@@ -94,6 +94,39 @@ async fn quiet_account_waits_for_one_busy_account_at_a_time() {
     let steps = spawn_on(reactors.handle(0), quiet).await.unwrap();
     assert!(steps < 20, "{steps} steps of 50 µs in each yield");
     reactors.stop(Duration::from_secs(60)).await.unwrap();
+}
+
+#[tokio::test]
+async fn time_in_which_the_reactor_does_not_run_is_not_charged() {
+    let (reactors, accounts) = (Reactors::start("test", 1).unwrap(), Accounts::default());
+    let (a, b) = (accounts.of("a"), accounts.of("b"));
+    let steps = async move {
+        let before = reactor::thread_cpu_time();
+        for _ in 0..200 {
+            on_behalf_of(&a, || burn(20)).await;
+            on_behalf_of(&b, || std::thread::sleep(Duration::from_micros(100))).await;
+        }
+        (a.usage().cpu + b.usage().cpu, reactor::thread_cpu_time() - before)
+    };
+    let (charged, used) = spawn_on(reactors.handle(0), steps).await.unwrap();
+    assert!(charged < used * 3 / 2, "{charged:?} charged for {used:?}");
+}
+
+#[test]
+fn share_is_unused_only_if_a_keyspace_has_credit_and_no_waiting_account_has() {
+    let (mut queues, accounts) = (RunQueues::default(), Accounts::default());
+    let exhaust = |queues: &mut RunQueues, name| {
+        queues.charge(&accounts.of(name), TaskClass::Client, Duration::from_millis(3));
+        queues.admit(&accounts.of(name), TaskClass::Client, &mut None, Waker::noop());
+    };
+    queues.credit(accounts.unassigned());
+    exhaust(&mut queues, "a");
+    exhaust(&mut queues, "b");
+    assert!(!queues.has_unused_share(), "all keyspaces are busy");
+    queues.credit(&accounts.of("quiet"));
+    assert!(queues.has_unused_share());
+    queues.next_tasks();
+    assert!(!queues.has_unused_share(), "one of them has not been served in this round");
 }
 
 /// Returns whether reading or writing gigabytes yields, although the transport never waits.

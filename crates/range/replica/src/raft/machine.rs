@@ -31,7 +31,7 @@ use holdfast_env::{defect, with_descriptor_retries};
 use holdfast_journal::Journal;
 use holdfast_kv::{ApplyResult, Kind, LogEntry, PreparedEntries, ReadPoint, Reader, StateMachine};
 use holdfast_lsm::Engine;
-use holdfast_runtime::account::{TaskClass, charge_transfer, is_reactor_shared};
+use holdfast_runtime::account::{TaskClass, charge_transfer, is_reactor_shared, thread_cpu_time};
 use holdfast_runtime::{Pool, PoolError};
 use holdfast_watch::Hub;
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -61,6 +61,9 @@ const BATCH_BYTES_MAX: usize = 64 << 10;
 
 /// A batch of this many bytes is long if keyspaces share the reactor. Copying it takes a while.
 const SHARED_LONG_BYTES_MIN: usize = 512 << 10;
+/// So are the batches that follow one of this CPU time. The cost of some commands, such as those on
+/// a lock with many waiters, does not show in their size.
+const SHARED_LONG_CPU_MIN: Duration = Duration::from_millis(2);
 
 /// Threads that read the keys of one batch that are not in memory.
 const COLD_READS_MAX: usize = 8;
@@ -334,6 +337,9 @@ pub(crate) struct Machine {
     pub(crate) health: Arc<Health>,
     pub(crate) seeder: Seeder,
     pub(crate) tail: Arc<LogTail>,
+    /// The CPU time of the slowest batch, which decays with each later one. It is measured only
+    /// while keyspaces share the reactor.
+    pub(crate) recent_cpu: Duration,
 }
 
 impl Machine {
@@ -383,25 +389,28 @@ impl Machine {
     /// Applies entries as one engine batch: here, or on the thread for long or bulk batches. Also
     /// returns whether the batch was long.
     async fn apply_entries(
-        &self,
+        &mut self,
         (entries, bytes): (&[LogEntry], usize),
         mut prepared: Box<PreparedEntries>,
         has_callers: bool,
     ) -> io::Result<(ApplyResult, bool)> {
-        let is_large = bytes >= SHARED_LONG_BYTES_MIN && is_reactor_shared();
+        let is_shared = is_reactor_shared();
+        let is_slow = bytes >= SHARED_LONG_BYTES_MIN || self.recent_cpu >= SHARED_LONG_CPU_MIN;
+        let cpu_time = move || if is_shared { thread_cpu_time() } else { Duration::ZERO };
         let pools = &self.apply_pools;
         let long = if prepared.is_bulk() { &pools.bulk } else { &pools.long };
         loop {
             let journal_position = self.journal.logical_end();
             let state = self.state.clone();
-            let is_long = is_large || prepared.is_long();
+            let is_long = is_shared && is_slow || prepared.is_long();
             let apply =
                 move || state.with(|state| state.apply_prepared(*prepared, journal_position));
-            let applied = match is_long {
+            let timed = move |apply| (cpu_time(), with_descriptor_retries(apply), cpu_time());
+            let (before, applied, after) = match is_long {
                 // Other ranges need this reactor, so it waits for no file descriptor. It hardly
                 // ever opens a file: what the batch needs was read ahead.
-                false => apply(),
-                true => match long.try_run(move || with_descriptor_retries(apply)).await {
+                false => (cpu_time(), apply(), cpu_time()),
+                true => match long.try_run(move || timed(apply)).await {
                     Ok(applied) => applied,
                     // Nothing was applied.
                     // `defect!` is true only if a test enables a seeded bug, in which a full thread
@@ -414,6 +423,9 @@ impl Machine {
                     Err(error) => return Err(io::Error::other(error)),
                 },
             };
+            if is_shared {
+                self.recent_cpu = (after - before).max(self.recent_cpu * 31 / 32);
+            }
             return Ok((applied?.map_err(|error| self.failed(error))?, is_long));
         }
     }

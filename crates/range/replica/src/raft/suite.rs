@@ -140,6 +140,7 @@ impl Stores {
             progress: Arc::new(ApplyProgress::new(hub, Arc::new(leadership))),
             engine_work: Arc::new(|| {}),
             health,
+            recent_cpu: Duration::ZERO,
         };
         let wrapped = SuiteMachine { machine, disk: self.disk.clone(), engine_dir, last: None };
         (WriterGuard { stop, journal, writer: Some(writer.unwrap()) }, log, wrapped)

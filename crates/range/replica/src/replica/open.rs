@@ -386,6 +386,7 @@ fn new_machine(
         progress: progress.clone(),
         engine_work: deps.engine_work.clone(),
         health: health.clone(),
+        recent_cpu: std::time::Duration::ZERO,
     }
 }
 
