@@ -15,8 +15,9 @@ use tonic::transport::Channel;
 use crate::figure::permille;
 use crate::{Cluster, Dialer};
 
-/// Time between two requests to a cluster. Puts and gets alternate.
-const INTERVAL: Duration = Duration::from_millis(5);
+/// Time between two requests to a cluster. Puts and gets alternate. On two cores, 200 requests
+/// per second would take more CPU time than an equal share, so the keyspace would not be quiet.
+const INTERVAL: Duration = Duration::from_millis(20);
 /// Time after which a request has failed; the default deadline of a node.
 const DEADLINE: Duration = Duration::from_secs(5);
 /// Longest time until a new keyspace is served by every node.
