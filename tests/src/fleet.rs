@@ -82,8 +82,10 @@ impl Dialer {
         }
         // The same cryptography as that of the nodes.
         #[allow(deprecated)]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let builder = ClientConfig::builder_with_provider(provider);
+        let mut provider = rustls::crypto::ring::default_provider();
+        // Like Go and OpenSSL, it prefers X25519, whose handshake is several times faster.
+        provider.kx_groups.sort_by_key(|group| group.name() != rustls::NamedGroup::X25519);
+        let builder = ClientConfig::builder_with_provider(Arc::new(provider));
         let builder = builder.with_safe_default_protocol_versions()?.with_root_certificates(roots);
         let config = match identity {
             Some([chain, key]) => builder.with_client_auth_cert(
