@@ -335,10 +335,6 @@ impl Writer {
         if self.spares.len() >= SPARES && !state.disk_full && growing_bytes.is_none() {
             return Ok(false);
         }
-        let has_time = |(spare, done): &(Spare, u64)| self.overdue_bytes(spare.bytes, *done) == 0;
-        if state.queue.urgent && self.spares.growing.as_ref().is_some_and(has_time) {
-            return Ok(false);
-        }
         self.publish_free_space(&mut state);
         let left = state.bytes_left();
         drop(state);

@@ -327,7 +327,10 @@ impl JournalWork {
     /// otherwise occupy a core and the disk. There is no pause while clients lack space.
     fn after_maintenance(&self, began: Duration) -> NextStep {
         let step = self.clock.monotonic().saturating_sub(began);
-        if step.is_zero() || !self.journal.accepts_writes() || self.journal.is_catching_up(0) {
+        let lacks_space = !self.journal.accepts_writes() || self.journal.is_catching_up(u64::MAX);
+        // A probe is timed until the next step.
+        let is_probe = || self.journal.stats().probe_began.is_some();
+        if step.is_zero() || lacks_space || is_probe() || self.is_stopping.load(Ordering::Acquire) {
             return NextStep::Again;
         }
         NextStep::Wait((3 * step).min(MAINTENANCE_PAUSE_MAX))
