@@ -50,7 +50,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 #[cfg(target_os = "linux")]
 const USER_TIMEOUT: Duration = Duration::from_secs(120);
 /// Bytes that a connection transfers before it lets other accounts use its reactor.
-const CHECKPOINT_BYTES: usize = 64 * 1024;
+const CHECKPOINT_BYTES: usize = 128 * 1024;
 /// Length of the preface with which every HTTP/2 connection begins.
 const PREFACE_BYTES: usize = 24;
 /// Time after which the next address of a name is tried while the previous attempt continues.
@@ -249,7 +249,7 @@ impl Stream {
 
     /// Polls a checkpoint if one is due.
     fn poll_transfer(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        if self.unchecked_bytes < CHECKPOINT_BYTES {
+        if self.unchecked_bytes < checkpoint_bytes() {
             return Poll::Ready(());
         }
         self.unchecked_bytes = 0;
@@ -316,7 +316,7 @@ impl AsyncWrite for Stream {
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_transfer(context));
         let Self { byte_stream, held, unchecked_bytes, .. } = self.get_mut();
-        let bytes = &bytes[..bytes.len().min(CHECKPOINT_BYTES)];
+        let bytes = &bytes[..bytes.len().min(checkpoint_bytes())];
         let count = ready!(held.poll_write(byte_stream, context, bytes))?;
         *unchecked_bytes += count;
         Poll::Ready(Ok(count))
@@ -484,6 +484,11 @@ fn address_of(uri: &Uri) -> io::Result<String> {
     let host = uri.host().ok_or(io::ErrorKind::InvalidInput)?;
     let port = uri.port_u16().ok_or(io::ErrorKind::InvalidInput)?;
     Ok(format!("{host}:{port}"))
+}
+
+/// Returns [`CHECKPOINT_BYTES`], or half of it while keyspaces share the reactor.
+fn checkpoint_bytes() -> usize {
+    if crate::account::is_reactor_shared() { CHECKPOINT_BYTES / 2 } else { CHECKPOINT_BYTES }
 }
 
 #[cfg(test)]

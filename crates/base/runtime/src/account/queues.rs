@@ -29,6 +29,8 @@ const SAVED_NANOS_MAX: i64 = 2_000_000;
 const DEBT_NANOS_MAX: i64 = 50_000_000;
 /// Rounds without work after which the queue of an account is removed.
 const IDLE_ROUNDS_MAX: i64 = 256;
+/// Most of those that one large debt counts for, since it is paid off in no time.
+const IDLE_ROUNDS_AT_ONCE_MAX: i64 = 16;
 /// Tasks that are woken together while accounts compete. Those that find no credit left wait again.
 const WAKES_MAX: usize = 16;
 /// The same for an account that is alone.
@@ -170,7 +172,7 @@ impl RunQueues {
             queue.is_due = !queue.tasks.is_empty();
             if queue.tasks.is_empty() {
                 queue.credit_nanos = queue.credit_nanos.min(SAVED_NANOS_MAX);
-                queue.idle_rounds += rounds;
+                queue.idle_rounds += rounds.min(IDLE_ROUNDS_AT_ONCE_MAX);
             }
             queue.idle_rounds <= IDLE_ROUNDS_MAX || !queue.tasks.is_empty()
         });

@@ -58,18 +58,20 @@ pub(crate) async fn schedule() {
         let began = is_reactor_shared().then(|| (Instant::now(), thread_cpu_time()));
         // The tasks that need no credit run first, and the reactor polls its sockets and timers.
         yield_now().await;
-        if let Some((time, cpu_time)) = began {
-            preemption.record(time.elapsed(), thread_cpu_time() - cpu_time);
-            if with_scheduler(|scheduler| scheduler.queues.has_unused_share()) == Some(true)
-                && let Some(pause) = preemption.take_pause()
-            {
-                crate::sleep(pause).await;
-            }
+        let served_at = began.map(|(time, cpu_time)| {
+            preemption.record_busy(time.elapsed(), thread_cpu_time() - cpu_time);
+            Instant::now()
+        });
+        if let Some(pause) = served_at.and(preemption.pause())
+            && with_scheduler(|scheduler| scheduler.queues.has_unused_share()) == Some(true)
+        {
+            crate::sleep(pause).await;
         }
         let tasks = with_scheduler(|scheduler| scheduler.queues.next_tasks()).unwrap_or_default();
         if tasks.is_empty() {
             until_a_task_waits().await;
         }
+        served_at.into_iter().for_each(|time| preemption.record_idle(time.elapsed()));
         tasks.into_iter().for_each(Waker::wake);
     }
 }
@@ -205,19 +207,20 @@ impl ThreadState {
         std::mem::swap(&mut self.payer, payer);
     }
 
-    /// Charges the step in progress, and begins the next. Time in which the kernel ran another
-    /// thread is not charged. The step that makes a reading due most likely contains it.
+    /// Charges the step in progress, and begins the next. The CPU clock caps a long step, so that
+    /// an account does not pay for the time in which the kernel ran another thread.
     fn charge_step(&mut self) {
         let Some(scheduler) = &mut self.scheduler else { return };
         let now = Instant::now();
         let mut step = now - std::mem::replace(&mut scheduler.step_began, now);
         let (cpu_before, read_at) = scheduler.cpu_clock;
-        if now - read_at >= CPU_CLOCK_INTERVAL
-            || step >= SHARED_CHECKED_STEP_MIN && scheduler.queues.is_shared()
-        {
+        let is_checked = step >= SHARED_CHECKED_STEP_MIN && scheduler.queues.is_shared();
+        if is_checked || now - read_at >= CPU_CLOCK_INTERVAL {
             scheduler.cpu_clock = (thread_cpu_time(), now);
-            let used = scheduler.cpu_clock.0.saturating_sub(cpu_before);
-            step = step.saturating_sub((now - read_at).saturating_sub(used));
+            // The earlier steps since the last reading were too short to contain a preemption.
+            let earlier =
+                if is_checked { (now - read_at).saturating_sub(step) } else { Duration::ZERO };
+            step = step.min(scheduler.cpu_clock.0.saturating_sub(cpu_before + earlier));
         }
         let Some(account) = &self.payer.account else { return };
         account.add_cpu(step);

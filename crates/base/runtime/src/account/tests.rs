@@ -129,6 +129,18 @@ fn share_is_unused_only_if_a_keyspace_has_credit_and_no_waiting_account_has() {
     assert!(!queues.has_unused_share(), "one of them has not been served in this round");
 }
 
+#[test]
+fn large_debts_do_not_remove_the_queue_of_a_quiet_keyspace() {
+    let (mut queues, accounts) = (RunQueues::default(), Accounts::default());
+    queues.credit(&accounts.of("quiet"));
+    for _ in 0..10 {
+        queues.charge(&accounts.of("a"), TaskClass::Client, Duration::from_millis(50));
+        assert!(!queues.admit(&accounts.of("a"), TaskClass::Client, &mut None, Waker::noop()));
+        assert_eq!(queues.next_tasks().len(), 1);
+    }
+    assert!(queues.is_shared());
+}
+
 /// Returns whether reading or writing gigabytes yields, although the transport never waits.
 fn transfer_yields(is_write: bool, account: Option<&Account>) -> bool {
     let ends = Ends::plain("[::1]:1".parse().unwrap(), "[::1]:2".parse().unwrap());

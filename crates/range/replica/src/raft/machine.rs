@@ -7,9 +7,9 @@
 //! node's log). The engine flushes the batch only once the journal is durable up to there, so its
 //! files never get ahead of the log.
 //!
-//! A *long* batch touches many keys, and is applied on another thread, so that it delays no
-//! heartbeats and writes of other ranges. A *heavy* one touches very many, and is applied entry by
-//! entry. If apply fails with an error that is not the client's, the replica stops.
+//! A *long* batch touches many keys or is slow, and is applied on another thread, so that it delays
+//! no heartbeats and writes of other ranges. A *heavy* one touches very many, and is applied entry
+//! by entry. If apply fails with an error that is not the client's, the replica stops.
 //!
 //! A `Split`, which divides the range (the shard), is the one entry that waits: it is a batch of
 //! its own, and is applied only after the new range has been *seeded* with this one's data.
@@ -31,7 +31,9 @@ use holdfast_env::{defect, with_descriptor_retries};
 use holdfast_journal::Journal;
 use holdfast_kv::{ApplyResult, Kind, LogEntry, PreparedEntries, ReadPoint, Reader, StateMachine};
 use holdfast_lsm::Engine;
-use holdfast_runtime::account::{TaskClass, charge_transfer, is_reactor_shared, thread_cpu_time};
+use holdfast_runtime::account::{
+    Account, TaskClass, charge_transfer, is_reactor_shared, thread_cpu_time,
+};
 use holdfast_runtime::{Pool, PoolError};
 use holdfast_watch::Hub;
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -394,9 +396,12 @@ impl Machine {
         mut prepared: Box<PreparedEntries>,
         has_callers: bool,
     ) -> io::Result<(ApplyResult, bool)> {
-        let is_shared = is_reactor_shared();
-        let is_slow = bytes >= SHARED_LONG_BYTES_MIN || self.recent_cpu >= SHARED_LONG_CPU_MIN;
-        let cpu_time = move || if is_shared { thread_cpu_time() } else { Duration::ZERO };
+        // Range 0 has no account, and must not wait behind the batches of keyspaces.
+        let is_shared = is_reactor_shared() && Account::current().is_some();
+        let is_large = bytes >= SHARED_LONG_BYTES_MIN;
+        let is_slow = is_large || self.recent_cpu >= SHARED_LONG_CPU_MIN;
+        let is_timed = is_shared && !is_large && !prepared.is_long();
+        let cpu_time = move || if is_timed { thread_cpu_time() } else { Duration::ZERO };
         let pools = &self.apply_pools;
         let long = if prepared.is_bulk() { &pools.bulk } else { &pools.long };
         loop {
@@ -423,8 +428,9 @@ impl Machine {
                     Err(error) => return Err(io::Error::other(error)),
                 },
             };
-            if is_shared {
-                self.recent_cpu = (after - before).max(self.recent_cpu * 31 / 32);
+            if is_timed {
+                let cpu = (after - before).min(4 * SHARED_LONG_CPU_MIN);
+                self.recent_cpu = cpu.max(self.recent_cpu * 31 / 32);
             }
             return Ok((applied?.map_err(|error| self.failed(error))?, is_long));
         }
