@@ -118,9 +118,7 @@ impl Stores {
             EngineOptions::default(),
         );
         let engine = Arc::new(engine.unwrap());
-        let fatal = FatalHook::new(|reason| panic!("{reason}"));
-        let bad_sector: BadSectorHook = Arc::new(|reason: &str| panic!("bad sector: {reason}"));
-        let health = Health::new(GROUP, journal.clone(), fatal, bad_sector);
+        let health = new_health(&journal);
         let log = new_log(&journal, &health);
         let state = StateMachine::open(engine.clone()).unwrap();
         let reader = state.reader();
@@ -171,6 +169,13 @@ impl SplitHost for NoSplits {
 fn new_seeder(clock: Arc<dyn holdfast_env::Clock>) -> Seeder {
     let (split_host, stop) = (Arc::new(NoSplits), holdfast_runtime::Tasks::new().stop_signal());
     Seeder { split_host, group: GROUP, node: NodeId(1), clock, stop, is_open: Arc::default() }
+}
+
+/// Returns the health of a replica that panics at any fault.
+fn new_health(journal: &Arc<Journal>) -> Arc<Health> {
+    let fatal = FatalHook::new(|reason| panic!("{reason}"));
+    let bad_sector: BadSectorHook = Arc::new(|reason: &str| panic!("bad sector: {reason}"));
+    Health::new(GROUP, journal.clone(), fatal, bad_sector)
 }
 
 fn new_log(journal: &Arc<Journal>, health: &Arc<Health>) -> LogStore {
