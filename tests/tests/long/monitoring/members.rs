@@ -154,7 +154,9 @@ async fn replication_is_reported(cluster: &Cluster) -> Result<()> {
 
 async fn only_replicas_report_data(cluster: &Cluster) -> Result<()> {
     let cli = cluster.cli();
-    cli.ok("keyspace create lonely --kind etcd --replication-factor 1 --quota 1MiB --rate 1000")?;
+    // The metric scales `--quota` by the history, which is estimated if a put precedes the count.
+    let limits = "--quota 1MiB --quota-retained 1MiB --rate 1000";
+    cli.ok(&format!("keyspace create lonely --kind etcd --replication-factor 1 {limits}"))?;
     cli.ok("--keyspace lonely put k v")?;
     let everywhere = |path| {
         let pages = (1..=3).map(|i| Ok(scrape(&cluster.node(i).http, path)?.0));

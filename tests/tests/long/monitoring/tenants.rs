@@ -21,7 +21,7 @@ fn metrics_of_a_tenant_need_credentials_or_a_port_that_names_it() {
             format!("etcd.listen_metrics=http://{named}=amber,{unnamed}"),
         ];
         let fleet = Fleet::bootstrap(cluster, |_| settings.clone()).await?;
-        let amber = fleet.add("amber", "--quota 1MiB").await?;
+        let amber = fleet.add("amber", "--quota 1MiB --quota-retained 1MiB").await?;
         let beryl = fleet.add("beryl", "--connections 1").await?;
         fleet.cli.ok("auth user add prometheus")?;
         let key = fleet.cli.ok("auth key add prometheus")?.text();
