@@ -80,7 +80,7 @@ impl Dialer {
         for root in CertificateDer::pem_slice_iter(trusted.as_bytes()) {
             roots.add(root?)?;
         }
-        // The same cryptography as that of the nodes.
+        // The same library as that of the nodes.
         #[allow(deprecated)]
         let mut provider = rustls::crypto::ring::default_provider();
         // Like Go and OpenSSL, it prefers X25519, whose handshake is several times faster.

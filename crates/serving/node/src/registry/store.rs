@@ -323,8 +323,9 @@ impl Work for JournalWork {
 }
 
 impl JournalWork {
-    /// Pauses after a step of maintenance, until an append arrives. Preparing a segment would
-    /// otherwise occupy a core and the disk. There is no pause while clients lack space.
+    /// Pauses after a step of maintenance, or preparing a segment would occupy a core and the disk.
+    /// An append ends the pause early. There is none while clients lack space, nor in a simulation,
+    /// whose steps take no time.
     fn after_maintenance(&self, began: Duration) -> NextStep {
         let step = self.clock.monotonic().saturating_sub(began);
         let lacks_space = !self.journal.accepts_writes() || self.journal.is_catching_up(u64::MAX);
