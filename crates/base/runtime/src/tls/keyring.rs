@@ -38,8 +38,12 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 /// The function is deprecated because `ring` has no key exchange that resists quantum computers.
 /// The library that has one needs cmake.
 #[allow(deprecated)]
-static PROVIDER: LazyLock<Arc<CryptoProvider>> =
-    LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
+static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+    use rustls::crypto::ring::{default_provider, kx_group};
+    // The default prefers P-384, which occupies a reactor for milliseconds in each handshake.
+    let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
+    Arc::new(CryptoProvider { kx_groups, ..default_provider() })
+});
 
 pub(super) fn provider() -> Arc<CryptoProvider> {
     PROVIDER.clone()
@@ -511,4 +515,15 @@ fn read(path: &Path) -> Result<Vec<u8>, Error> {
 
 fn bad(path: &Path, problem: &str) -> Error {
     Error(format!("{} {problem}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::NamedGroup;
+
+    #[test]
+    fn key_exchange_prefers_x25519_and_accepts_both_nist_curves() {
+        let groups: Vec<_> = super::provider().kx_groups.iter().map(|group| group.name()).collect();
+        assert_eq!(groups, [NamedGroup::X25519, NamedGroup::secp256r1, NamedGroup::secp384r1]);
+    }
 }
