@@ -5,7 +5,7 @@
 //! delay of one second, that took 45% of the CPU time of a bulk load. So freed memory is kept for
 //! longer. It is bounded by the peak usage of the process.
 //!
-//! Large blocks, such as big requests, responses and values, are an exception. A block of 128 MiB
+//! Large blocks, such as those of very large responses, are an exception. A block of 128 MiB
 //! is rarely followed by another that fits into its place, so both would stay resident. Large
 //! blocks therefore come from the system, and go back to it when they are freed. Their page faults
 //! cost little compared with the work on so many bytes. Since they cannot reuse the kept memory,
@@ -43,9 +43,11 @@ const PURGE_DELAY: c_int = 15;
 const KEPT_SIZE_MAX: c_int = 45;
 /// Time that a busy process keeps freed memory for reuse before it is returned to the system, ms.
 const PURGE_DELAY_MS: c_long = 10_000;
-/// Size of the largest block that is kept for reuse. It must exceed the 4 MiB pages that the
-/// allocator uses for blocks of up to 512 KiB: it cannot refill pages outside of its own arenas.
-const KEPT_KIB_MAX: c_long = 5 * 1_024;
+/// Size of the largest block that is kept for reuse. It covers the largest request, and a buffer
+/// that has doubled for the largest value. Otherwise one client would cause a purge every second,
+/// and page faults for all. It must exceed the 4 MiB pages that the allocator uses for blocks of up
+/// to 512 KiB: it cannot refill pages outside of its own arenas.
+const KEPT_KIB_MAX: c_long = 24 * 1_024;
 
 /// Interval of purges. They return what was freed long enough ago, or everything in an idle
 /// process.

@@ -5,7 +5,8 @@
 //! [`throttled_step`]), polling many streams in one task ([`ReadyQueue`], [`FairStreams`]), OS
 //! threads ([`thread()`], [`Pool`], and [`Workers`], which a simulation replaces), connections
 //! ([`net`]), TLS ([`tls`]), the containment of panics ([`request`]), the time that requests spend
-//! waiting ([`stages`]), and the fair shares of keyspaces ([`account`]).
+//! waiting ([`stages`]), the fair shares of keyspaces ([`account`]), and copies of long values in
+//! short steps ([`Segments`]).
 //! Must never know: files other than certificates, storage, what travels over a connection.
 //! Invariants:
 //! * Nothing below `server` and `cli` calls bare tokio spawn, time or net; so a simulation that
@@ -30,6 +31,7 @@ mod priority;
 mod reactors;
 mod ready_queue;
 pub mod request;
+mod segments;
 pub mod stages;
 mod tasks;
 mod thread;
@@ -44,11 +46,12 @@ pub use balance::Assignment;
 pub use fair_streams::FairStreams;
 pub use few::join_limited;
 pub use net::BoxFuture;
-pub use out_of_line::out_of_line;
+pub use out_of_line::{box_in_place, out_of_line};
 pub use pool::{CallerInterest, Pool, PoolError};
 pub use priority::Priority;
 pub use reactors::Reactors;
 pub use ready_queue::{ReadyQueue, ReadyWaker};
+pub use segments::Segments;
 pub use tasks::{StillRunning, Stop, Tasks, spawn, spawn_on, yield_now};
 pub use thread::{Thread, thread};
 pub use time::{

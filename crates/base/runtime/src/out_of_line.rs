@@ -1,4 +1,4 @@
-//! Reduces compile time by generating the code of a large future only once.
+//! Keeps large futures cheap: their code is generated only once, and their state is not copied.
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -11,6 +11,13 @@ use std::task::{Context, Poll};
 /// `out_of_line(pin!(future)).await`. Unlike a box, it allocates nothing.
 pub fn out_of_line<F: Future>(mut future: Pin<&mut F>) -> impl Future<Output = F::Output> {
     poll_fn(move |context| poll(future.as_mut(), context))
+}
+
+/// Boxes the future that `create` returns. `Box::pin` would build it on the stack and copy all of
+/// it, although the state for its later steps is not initialized yet.
+#[inline]
+pub fn box_in_place<F: Future>(create: impl FnOnce() -> F) -> Pin<Box<F>> {
+    Box::into_pin(Box::write(Box::new_uninit(), create()))
 }
 
 /// The only place that polls futures of this type.

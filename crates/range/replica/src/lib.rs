@@ -103,7 +103,8 @@ pub use peers::{
 };
 pub use probes::ProbeBudget;
 pub use proposer::{
-    Committed, CutGate, MarkError, Marked, PendingMark, adds_data, ends_transactions,
+    Committed, CutGate, MarkError, Marked, PendingMark, adds_data, encode_command,
+    ends_transactions,
 };
 pub use raft::transfers::SnapshotProgress;
 pub use read::{ReadLevel, ReadRequest, ReadView, StalenessBound};

@@ -32,7 +32,7 @@ mod session;
 mod split;
 mod transaction;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holdfast_model::{ClientId, RangeEpoch};
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
@@ -164,19 +164,27 @@ impl Envelope {
 
     /// Like [`Envelope::pack`], with the lag of range time.
     pub fn pack_with_lag(stamp_ms: u64, lag_ms: Option<i64>, commands: &[Bytes]) -> Bytes {
-        let head = Self { apply_version: ENVELOPE_VERSION, stamp_ms, ..Self::default() };
-        let tail = Self { lag_ms, ..Self::default() };
+        let empty = Self { apply_version: ENVELOPE_VERSION, stamp_ms, lag_ms, ..Self::default() };
         let payload: usize = commands.iter().map(|c| c.len() + 11).sum();
-        let payload = payload + tail.encoded_len();
-        let mut buffer = BytesMut::with_capacity(head.encoded_len() + payload);
-        head.encode_raw(&mut buffer);
+        let mut buffer = BytesMut::with_capacity(empty.encoded_len() + payload);
+        Self::pack_into(stamp_ms, lag_ms, commands.iter().map(|c| &c[..]), &mut buffer);
+        buffer.freeze()
+    }
+
+    /// Like [`Envelope::pack_with_lag`], into a buffer of the caller.
+    pub fn pack_into(
+        stamp_ms: u64,
+        lag_ms: Option<i64>,
+        commands: impl Iterator<Item = impl Buf>,
+        buffer: &mut impl BufMut,
+    ) {
+        Self { apply_version: ENVELOPE_VERSION, stamp_ms, ..Self::default() }.encode_raw(buffer);
         for command in commands {
             buffer.put_u8(COMMANDS_TAG);
-            prost::encoding::encode_varint(command.len() as u64, &mut buffer);
-            buffer.extend_from_slice(command);
+            prost::encoding::encode_varint(command.remaining() as u64, buffer);
+            buffer.put(command);
         }
-        tail.encode_raw(&mut buffer);
-        buffer.freeze()
+        Self { lag_ms, ..Self::default() }.encode_raw(buffer);
     }
 }
 

@@ -31,8 +31,9 @@ use holdfast_kv::command::Split;
 use holdfast_kv::{Command, Operation, Outcome, ReadPoint, Reader};
 use holdfast_model::{RangeEpoch, Term};
 use holdfast_runtime::stages::{self, Stage};
-use holdfast_runtime::{Deadline, Pool, sleep};
+use holdfast_runtime::{Deadline, Pool, Segments, sleep};
 use openraft::errors::ForwardToLeader;
+use prost::Message;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 
@@ -144,6 +145,19 @@ struct Responder {
     _permits: Option<[Permit; 2]>,
 }
 
+/// Returns the encoding of `command`. Other keyspaces run while a long one is copied.
+pub async fn encode_command(command: &Command) -> Bytes {
+    let bytes = command.encoded_len();
+    if bytes <= Segments::STEP_BYTES {
+        let mut encoded = Vec::with_capacity(bytes);
+        command.encode_raw(&mut encoded);
+        return encoded.into();
+    }
+    let mut segments = Segments::default();
+    command.encode_raw(&mut segments);
+    Box::pin(segments.join()).await
+}
+
 /// The callers' side of the proposer.
 #[derive(Clone)]
 pub(crate) struct Proposer {
@@ -222,7 +236,7 @@ impl Proposer {
             }
         };
         let proposal = Proposal {
-            command: command.to_bytes(),
+            command: encode_command(command).await,
             operations: command.operations(),
             keys_removed,
             lifetime_ms: shortest_lifetime_ms(command),

@@ -18,7 +18,7 @@ use holdfast_env::Clock;
 use holdfast_journal::Journal;
 use holdfast_kv::{Envelope, ReadPoint};
 use holdfast_model::{RangeEpoch, Term};
-use holdfast_runtime::timeout;
+use holdfast_runtime::{Segments, timeout};
 use openraft::Instant;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::ClientWriteError;
@@ -120,11 +120,18 @@ impl Batch {
     }
 
     /// Encodes the entry with its timestamp, and the lag of that timestamp behind wall time.
-    fn pack(&mut self, stamp_ms: u64, lag_ms: Option<i64>) -> EncodedCommands {
+    async fn pack(&mut self, stamp_ms: u64, lag_ms: Option<i64>) -> EncodedCommands {
         assert!(self.split.is_none() || self.count == 1, "a split has an entry of its own");
         let envelope = match &self.split {
             Some(proposed) => Envelope::pack_split(stamp_ms, lag_ms, &proposed.split),
-            None => Envelope::pack_with_lag(stamp_ms, lag_ms, &self.commands),
+            None if self.bytes <= Segments::STEP_BYTES => {
+                Envelope::pack_with_lag(stamp_ms, lag_ms, &self.commands)
+            }
+            None => {
+                let mut segments = Segments::default();
+                Envelope::pack_into(stamp_ms, lag_ms, self.commands.drain(..), &mut segments);
+                Box::pin(segments.join()).await
+            }
         };
         self.commands.clear();
         EncodedCommands(envelope)
@@ -333,10 +340,11 @@ impl Packer {
             let leader = self.leadership.leader();
             return fail_all(responders, &ProposeError::NotLeader { leader });
         };
-        let envelope = self.batch.pack(stamp_ms, lag_ms);
+        // Packing may yield, and reads must know of the entry's TTLs from its timestamp on.
         let guard = self.in_flight.begin();
         let pending =
             self.batch.lifetime_ms.map(|ms| self.unapplied.add(stamp_ms.saturating_add(ms)));
+        let envelope = self.batch.pack(stamp_ms, lag_ms).await;
         let split = self.batch.split.take();
         let callback = Callback::new(move |result: WriteResult| {
             drop((guard, pending, split));
@@ -391,12 +399,12 @@ fn error_of_write(error: &ClientWriteError<TypeConfig>) -> ProposeError {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_range_that_writes_nothing_more_keeps_no_command_in_memory() {
+    #[tokio::test]
+    async fn a_range_that_writes_nothing_more_keeps_no_command_in_memory() {
         let (command, mut batch) = (Bytes::from(vec![7; PIPELINE_BYTES_MIN]), Batch::default());
         assert_eq!(batch.entries_max(), 1);
         batch.add(command.clone());
-        assert!(batch.pack(1, None).0.len() > PIPELINE_BYTES_MIN);
+        assert!(batch.pack(1, None).await.0.len() > PIPELINE_BYTES_MIN);
         assert!(command.is_unique());
         assert_eq!(batch.entries_max(), ENTRIES_IN_FLIGHT_MAX, "it was worth its cost");
         batch.clear();

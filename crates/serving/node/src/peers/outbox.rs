@@ -16,21 +16,19 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::Stream;
 use holdfast_env::lock::Mutex;
 use holdfast_runtime::FairStreams;
 use holdfast_runtime::account::{FairQueue, is_reactor_shared};
 use holdfast_wire::peer::v1::forward_request::Work;
 use holdfast_wire::peer::v1::message::Body;
-use holdfast_wire::peer::v1::{
-    AppendRequest, Frame, Hello, Message, Piece, SessionEnd, SessionOpen,
-};
+use holdfast_wire::peer::v1::{AppendRequest, Frame, Hello, Message, SessionEnd, SessionOpen};
 use prost::Message as _;
 use tokio::sync::mpsc;
 
 use super::conn::QueuedForward;
 use super::credits::{CreditState, Credits};
+use super::pieces::Pieces;
 use super::ticker::AlignedTicker;
 use super::window::CongestionWindow;
 
@@ -104,7 +102,7 @@ pub(super) struct SessionSender {
     pub(super) credits: Arc<Credits>,
     pub(super) window: Arc<CongestionWindow>,
     /// The unsent rest of a request that is sent in pieces.
-    pub(super) rest: Bytes,
+    pub(super) rest: Option<Box<Pieces>>,
     pub(super) has_ended: bool,
 }
 
@@ -116,7 +114,7 @@ impl SessionSender {
         credits: Arc<Credits>,
         window: Arc<CongestionWindow>,
     ) -> Self {
-        Self { envelope, requests, credits, window, rest: Bytes::new(), has_ended: false }
+        Self { envelope, requests, credits, window, rest: None, has_ended: false }
     }
 
     /// Returns the request, or the first piece of it.
@@ -124,18 +122,16 @@ impl SessionSender {
         let message = self.message(Body::Append(request));
         let bytes = message_bytes(&message);
         self.credits.take(bytes);
-        match self.window.piece_bytes(bytes) {
-            None => message,
-            Some(piece_bytes) => {
-                self.rest = message.encode_to_vec().into();
-                self.piece(piece_bytes)
-            }
+        if self.window.needs_pieces(bytes) {
+            self.rest = Some(Box::new(Pieces::of(&message)));
         }
+        self.next_piece().unwrap_or(message)
     }
 
-    fn piece(&mut self, bytes_max: usize) -> Message {
-        let bytes = self.rest.split_to(bytes_max.min(self.rest.len()));
-        self.message(Body::Piece(Piece { bytes, last: self.rest.is_empty() }))
+    fn next_piece(&mut self) -> Option<Message> {
+        let piece = self.rest.as_mut()?.next(self.window.frame_bytes())?;
+        self.rest.take_if(|_| piece.last);
+        Some(self.message(Body::Piece(piece)))
     }
 
     fn message(&self, body: Body) -> Message {
@@ -150,9 +146,8 @@ impl Stream for SessionSender {
         if self.has_ended {
             return Poll::Ready(None);
         }
-        if !self.rest.is_empty() && !self.credits.is_cancelled() {
-            let piece_bytes = self.window.frame_bytes();
-            return Poll::Ready(Some(self.piece(piece_bytes)));
+        if self.rest.is_some() && !self.credits.is_cancelled() {
+            return Poll::Ready(self.next_piece());
         }
         let request = match self.credits.poll_ready(context) {
             Poll::Pending => return Poll::Pending,
@@ -414,6 +409,7 @@ pub(super) fn message_bytes(message: &Message) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use futures_util::StreamExt;
     use futures_util::future::poll_immediate;
     use holdfast_env::sim::{SimClock, SimTime};

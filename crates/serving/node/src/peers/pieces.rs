@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use holdfast_model::limits::PEER_MESSAGE_BYTES_MAX;
+use holdfast_runtime::Segments;
 use holdfast_wire::peer::v1::message::Body;
 use holdfast_wire::peer::v1::{Message, Piece};
 use prost::Message as _;
@@ -15,10 +16,28 @@ pub(super) const PIECE_BYTES: usize = 128 * 1024;
 /// Unsent bytes of large responses at which the requests of a stream pause.
 const BACKLOG_BYTES_MAX: usize = 16 * 1024 * 1024;
 
+/// The unsent pieces of one message, which share its long values.
+#[derive(Debug, Default)]
+pub(super) struct Pieces(Segments);
+
+impl Pieces {
+    pub(super) fn of(message: &Message) -> Self {
+        let mut segments = Segments::default();
+        message.encode_raw(&mut segments);
+        Self(segments)
+    }
+
+    /// Removes the next piece, which has at most `bytes_max`.
+    pub(super) fn next(&mut self, bytes_max: usize) -> Option<Piece> {
+        let bytes = self.0.next_piece(bytes_max)?;
+        Some(Piece { bytes, last: self.0.is_empty() })
+    }
+}
+
 /// The unsent parts of large responses, with their IDs. They are sent one after another.
 #[derive(Default)]
 pub(super) struct ResponseBacklog {
-    responses: VecDeque<(u64, Bytes)>,
+    responses: VecDeque<(u64, Pieces)>,
     bytes: usize,
 }
 
@@ -28,20 +47,19 @@ impl ResponseBacklog {
     }
 
     pub(super) fn push(&mut self, response: &Message) {
-        let encoded = response.encode_to_vec();
-        self.bytes += encoded.len();
-        self.responses.push_back((response.id, encoded.into()));
+        let pieces = Pieces::of(response);
+        self.bytes += pieces.0.len();
+        self.responses.push_back((response.id, pieces));
     }
 
     pub(super) fn next_piece(&mut self) -> Option<Message> {
         let (id, mut rest) = self.responses.pop_front()?;
-        let bytes = rest.split_to(PIECE_BYTES.min(rest.len()));
-        self.bytes -= bytes.len();
-        let last = rest.is_empty();
-        if !last {
+        let piece = rest.next(PIECE_BYTES)?;
+        self.bytes -= piece.bytes.len();
+        if !piece.last {
             self.responses.push_front((id, rest));
         }
-        Some(Message { id, body: Some(Body::Piece(Piece { bytes, last })), ..Message::default() })
+        Some(Message { id, body: Some(Body::Piece(piece)), ..Message::default() })
     }
 }
 

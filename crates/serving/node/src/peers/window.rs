@@ -79,12 +79,12 @@ impl CongestionWindow {
         self.state.lock().frame_bytes()
     }
 
-    /// Returns the bytes of a piece, if the peer reads pieces and a message of `bytes` needs them.
-    pub(super) fn piece_bytes(&self, bytes: usize) -> Option<usize> {
+    /// Whether the peer reads pieces, and a message of `bytes` needs them.
+    pub(super) fn needs_pieces(&self, bytes: usize) -> bool {
         let state = self.state.lock();
         let piece = state.frame_bytes();
         // A message slightly larger than a frame is not worth another copy.
-        (state.is_acknowledging == Some(true) && bytes > piece + piece / 4).then_some(piece)
+        state.is_acknowledging == Some(true) && bytes > piece + piece / 4
     }
 
     /// Records that a frame of `bytes` is sent now. Returns the count to be acknowledged, or 0.

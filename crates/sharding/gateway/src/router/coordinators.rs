@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use holdfast_kv as kv;
 use holdfast_model::RangeId;
-use holdfast_replica::Replica;
+use holdfast_replica::{Replica, encode_command};
 use holdfast_runtime::BoxFuture;
 use holdfast_wire::peer::v1::forward_request::Work;
 use holdfast_wire::peer::v1::{ForwardRequest, ForwardResponse};
@@ -55,7 +55,7 @@ impl Router {
                 let served = match self.route_to_leader(call, &target, hint)? {
                     Destination::Local(home) => here(home, call.clone(), command.clone()).await,
                     Destination::Remote(node) => {
-                        let work = Work::Command(command.to_bytes());
+                        let work = Work::Command(encode_command(command).await);
                         let left = call.deadline.remaining();
                         let request = self.forward_request(call, target.range, work, left);
                         let request = ForwardRequest { coordinate: true, ..request };

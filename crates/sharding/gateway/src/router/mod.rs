@@ -48,7 +48,7 @@ use bytes::Bytes;
 use holdfast_env::Entropy;
 use holdfast_kv as kv;
 use holdfast_model::{NodeId, RangeId, ReplicaRole, millis};
-use holdfast_replica::{Replica, ReplicationState, Role};
+use holdfast_replica::{Replica, ReplicationState, Role, encode_command};
 use holdfast_runtime::account::{SharedLimit, charge_transfer};
 use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{Deadline, out_of_line};
@@ -328,7 +328,7 @@ impl Router {
                 Ok(proposed)
             }
             Destination::Remote(node) => {
-                let work = Work::Command(command.to_bytes());
+                let work = Work::Command(encode_command(command).await);
                 let response = self.send(call, target.range, node, work).await;
                 let response = response.map_err(|error| forward_error(error, call))?;
                 let proposed = messages::proposed(response)?;

@@ -6,7 +6,7 @@ use holdfast_cluster::PendingResponse;
 use holdfast_model::{NodeId, RangeId};
 use holdfast_wire::peer::v1::{CutStepRequest, CutStepResponse};
 
-use super::Transport;
+use super::{Transport, peer_client};
 
 /// The HTTP/2 window sizes of a stream and of its connection. Connections are cached by these
 /// sizes, and no other request uses the same ones, so cuts get a connection of their own. Writers
@@ -22,8 +22,8 @@ impl Transport {
     ) -> PendingResponse<CutStepResponse> {
         let node = self.inner.node(to).map_err(|error| error.to_string())?;
         // The range only selects the thread that drives the connection.
-        let client = self.forward_client(&node, RangeId(0), CUT_WINDOWS);
-        let mut client = client.map_err(|error| error.to_string())?;
+        let channel = self.forward_channel(&node, RangeId(0), CUT_WINDOWS);
+        let mut client = peer_client(channel.map_err(|error| error.to_string())?);
         Ok(Box::pin(async move {
             let response = client.cut(request).await;
             response.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned())

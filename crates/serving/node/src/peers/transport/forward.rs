@@ -25,12 +25,11 @@ use holdfast_wire::peer::v1::forward_read::Query;
 use holdfast_wire::peer::v1::forward_request::Work;
 use holdfast_wire::peer::v1::hello::Class;
 use holdfast_wire::peer::v1::message::Body;
-use holdfast_wire::peer::v1::peer_client::PeerClient;
 use prost::Message as _;
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
-use super::{Transport, WINDOWS};
+use super::{Transport, WINDOWS, long_request};
 use crate::peers::conn::PeerStream;
 use crate::peers::lanes;
 use crate::peers::link::PeerNode;
@@ -69,19 +68,19 @@ impl ForwardSender for Transport {
                 }
             });
         }
-        let client = self.forward_client(&node, RangeId(request.range_id), WINDOWS);
+        let channel = self.forward_channel(&node, RangeId(request.range_id), WINDOWS);
         (request.cluster_id, request.from_node) = self.sender_ids();
         Box::pin(async move {
-            let mut client = client?;
+            let response = long_request::send(channel?, request);
             let result = tokio::select! {
                 biased;
-                result = holdfast_runtime::timeout(timeout, client.forward(request)) => result,
+                result = holdfast_runtime::timeout(timeout, response) => result,
                 () = until_unresponsive(outages) => return unresponsive(),
             };
             match result {
                 Err(_) => Err(ForwardError::Unknown(to, "the request timed out".into())),
                 Ok(Err(status)) => Err(forward_error(to, &status)),
-                Ok(Ok(response)) => Ok(response.into_inner()),
+                Ok(Ok(response)) => Ok(response),
             }
         })
     }
@@ -158,28 +157,28 @@ impl Transport {
         Ok((node, outages))
     }
 
-    /// Returns a client for requests outside the streams. Each value of `windows` has its own
+    /// Returns a channel for requests outside the streams. Each value of `windows` has its own
     /// connection.
     /// `windows` has the HTTP/2 flow-control windows of a stream and of the connection.
-    pub(super) fn forward_client(
+    pub(super) fn forward_channel(
         &self,
         node: &PeerNode,
         range: RangeId,
         windows: [u32; 2],
-    ) -> Result<PeerClient<Channel>, ForwardError> {
+    ) -> Result<Channel, ForwardError> {
         let (to, not_sent) = (node.id, |e: String| ForwardError::NotSent(node.id, e));
         let reactor = self.inner.reactor_of(range);
-        let mut clients = self.inner.forward_clients.lock();
+        let mut channels = self.inner.forward_channels.lock();
         let address = node.address();
-        let known = clients.get(&(to, reactor, windows)).filter(|(known, _)| *known == address);
-        if let Some((_, client)) = known {
-            return Ok(client.clone());
+        let known = channels.get(&(to, reactor, windows)).filter(|(known, _)| *known == address);
+        if let Some((_, channel)) = known {
+            return Ok(channel.clone());
         }
         // The channel is driven by the reactor on which it is made.
         let _entered = self.inner.reactors.handle(reactor).enter();
-        let client = self.inner.dial_with(&address, windows).map_err(not_sent)?;
-        clients.insert((to, reactor, windows), (address, client.clone()));
-        Ok(client)
+        let channel = self.inner.dial_with(&address, windows).map_err(not_sent)?;
+        channels.insert((to, reactor, windows), (address, channel.clone()));
+        Ok(channel)
     }
 
     /// Returns the stream that `request` can share with others, if there is one.

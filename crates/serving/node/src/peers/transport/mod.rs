@@ -10,6 +10,7 @@
 
 mod cuts;
 mod forward;
+mod long_request;
 mod raft;
 mod watches;
 
@@ -149,8 +150,8 @@ pub(super) struct TransportState {
     nodes: ArcSwap<BTreeMap<NodeId, Arc<PeerNode>>>,
     // Serializes changes of `nodes`; readers never take it.
     nodes_update_lock: Mutex<()>,
-    /// The clients for forwarded requests, each with its address.
-    forward_clients: Mutex<BTreeMap<ForwardKey, (String, PeerClient<Channel>)>>,
+    /// The channels for forwarded requests, each with its address.
+    forward_channels: Mutex<BTreeMap<ForwardKey, (String, Channel)>>,
     watches: watches::WatchConnections,
     /// The gRPC clients that fetch a node's report on its disk and ranges, each with its address.
     /// One is kept for reuse if its last request succeeded.
@@ -190,16 +191,16 @@ impl TransportState {
 
     /// Creates a channel to `address` that connects when first used, on the current reactor.
     pub(super) fn dial(&self, address: &str) -> Result<PeerClient<Channel>, String> {
-        self.dial_with(address, WINDOWS)
+        self.dial_with(address, WINDOWS).map(peer_client)
     }
 
     /// Like [`TransportState::dial`], for a caller that has an alternative. The connect timeout
     /// also applies to a node that accepts the connection and then sends nothing.
     pub(super) fn dial_fail_fast(&self, address: &str) -> Result<PeerClient<Channel>, String> {
-        self.channel(address, WINDOWS, self.options.connect_timeout)
+        self.channel(address, WINDOWS, self.options.connect_timeout).map(peer_client)
     }
 
-    fn dial_with(&self, address: &str, windows: [u32; 2]) -> Result<PeerClient<Channel>, String> {
+    fn dial_with(&self, address: &str, windows: [u32; 2]) -> Result<Channel, String> {
         self.channel(address, windows, IDLE_TIMEOUT.max(self.options.connect_timeout))
     }
 
@@ -208,7 +209,7 @@ impl TransportState {
         address: &str,
         [stream_bytes, connection_bytes]: [u32; 2],
         first_byte_max: Duration,
-    ) -> Result<PeerClient<Channel>, String> {
+    ) -> Result<Channel, String> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|_| format!("{address:?} is not a valid address"))?
             .initial_stream_window_size(stream_bytes)
@@ -218,15 +219,12 @@ impl TransportState {
             .keep_alive_while_idle(true)
             // Late responses to cancelled requests are not a protocol error of the peer.
             .http2_max_local_error_reset_streams(None);
-        let channel = endpoint.connect_with_connector_lazy(Connector {
+        Ok(endpoint.connect_with_connector_lazy(Connector {
             net: self.net.clone(),
             address: address.into(),
             connect_max: self.options.connect_timeout,
             first_byte_max,
-        });
-        Ok(PeerClient::new(channel)
-            .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX))
+        }))
     }
 
     /// Updates the agreed wall time from the clocks of the reachable nodes.
@@ -347,7 +345,7 @@ impl Transport {
             peer_unreachable: Notify::new(),
             nodes: ArcSwap::default(),
             nodes_update_lock: Mutex::new(()),
-            forward_clients: Mutex::default(),
+            forward_channels: Mutex::default(),
             watches: Mutex::default(),
             report_clients: Mutex::default(),
             is_reached: AtomicBool::new(false),
@@ -727,4 +725,10 @@ impl Transport {
         let (cluster, node) = self.inner.identity.membership().unwrap_or_default();
         (cluster.to_bytes().to_vec().into(), node.0)
     }
+}
+
+fn peer_client(channel: Channel) -> PeerClient<Channel> {
+    PeerClient::new(channel)
+        .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
 }

@@ -12,7 +12,7 @@ use holdfast_model::{NodeId, RangeId};
 use holdfast_wire::peer::v1::peer_client::PeerClient;
 use tonic::transport::Channel;
 
-use super::{STREAMS_MAX, TransportState};
+use super::{STREAMS_MAX, TransportState, peer_client};
 use crate::peers::link::PeerNode;
 
 /// The number of streams of the first connection to a node, and the window of each in bytes.
@@ -52,7 +52,7 @@ impl TransportState {
         let (streams, window) = if known.is_empty() { FIRST_STREAMS } else { FURTHER_STREAMS };
         // The channel is driven by the reactor on which it is made.
         let _entered = self.reactors.handle(reactor).enter();
-        let client = self.dial_with(&address, [window, CONNECTION_WINDOW_BYTES])?;
+        let client = peer_client(self.dial_with(&address, [window, CONNECTION_WINDOW_BYTES])?);
         let connection = Arc::new(WatchConnection { address, streams, client });
         known.push(connection.clone());
         Ok(connection)
