@@ -25,8 +25,8 @@ use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, stream};
 use holdfast_env::Clock;
 use holdfast_kv as kv;
-use holdfast_runtime::Deadline;
 use holdfast_runtime::request::RequestId;
+use holdfast_runtime::{Deadline, box_in_place};
 
 use crate::audit::{
     Audit, AuditedCaller, AuditedRequest, Class, CommonFields, Records, RequestOutcome, Steps,
@@ -329,11 +329,23 @@ where
         context: AuditContext<'a>,
         outcome_of: fn(&T) -> RequestOutcome<'_>,
     ) -> ApiFuture<'a, T> {
-        let AuditContext { authorizer, reject_not_before, pending } = context;
+        context.run(outcome_of, || self)
+    }
+}
+
+impl<'a> AuditContext<'a> {
+    /// Like [`WithAudit::with_audit`], for the future that `create` returns. It is not copied.
+    #[inline]
+    pub(crate) fn run<T: Send + 'a, F: Future<Output = Result<T, ApiError>> + Send + 'a>(
+        self,
+        outcome_of: fn(&T) -> RequestOutcome<'_>,
+        create: impl FnOnce() -> F,
+    ) -> ApiFuture<'a, T> {
+        let Self { authorizer, reject_not_before, pending } = self;
         match pending {
-            None => authorizer.with_rejection_delay(self, reject_not_before),
+            None => authorizer.with_rejection_delay(create, reject_not_before),
             // Boxed separately, or the enclosing future would store it twice.
-            Some(pending) => pending.wrap(self.boxed(), reject_not_before, outcome_of),
+            Some(pending) => pending.wrap(box_in_place(create), reject_not_before, outcome_of),
         }
     }
 }
@@ -354,7 +366,7 @@ impl<'a> PendingRecords<'a> {
             self.end(&result.as_ref().map_or_else(RequestOutcome::Failed, outcome_of));
             result
         };
-        auditor.authorizer.with_rejection_delay(with_audit, reject_not_before)
+        auditor.authorizer.with_rejection_delay(|| with_audit, reject_not_before)
     }
 }
 

@@ -20,7 +20,7 @@ use holdfast_kv::{Command, Reader};
 use holdfast_lsm::Engine;
 use holdfast_model::{NodeId, ReplicaId};
 use holdfast_runtime::account::{SharedAccount, TaskClass};
-use holdfast_runtime::{BoxFuture, Deadline, Handle, Pool, Stop, Tasks, timeout};
+use holdfast_runtime::{BoxFuture, Deadline, Handle, Pool, Stop, Tasks, box_in_place, timeout};
 use holdfast_watch::{LockWaiter, WatchError, WatchFilter, WatchStream};
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
@@ -181,7 +181,7 @@ impl Replica {
         waited: &'a mut ClaimWaitResult,
         recheck: &'a AuthRecheck<'_>,
     ) -> BoxFuture<'a, std::result::Result<Committed, ProposeError>> {
-        Box::pin(self.inner.propose(command, deadline, waited, recheck))
+        box_in_place(|| self.inner.propose(command, deadline, waited, recheck))
     }
 
     /// Begins a watch on this replica's applied state.

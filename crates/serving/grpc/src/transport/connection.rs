@@ -127,13 +127,13 @@ fn respond(
     let method = request.uri().path().rsplit('/').next().unwrap_or_default();
     let flow = if is_page { ResponseFlow::Single } else { flow_of(method) };
     let is_watch = flow == ResponseFlow::Events || is_page && method == "watch";
-    let (serving, memory) = match connection.begin_request(is_watch) {
+    let (mut serving, memory) = match connection.begin_request(is_watch) {
         Ok(memory) => (router.respond(request), Some(memory)),
         Err(over) => (refuse_stream(&request, is_watch, over), None),
     };
     let gate = memory.as_ref().and_then(|memory| StreamGate::new(memory, flow));
     async move {
-        let serving = pin!(with_timeout(serving, limit));
+        let serving = pin!(with_timeout(&mut serving, limit));
         let response = RequestMemory::scope(memory.clone(), serving).await?;
         Ok(response.map(|body| {
             if is_page {
@@ -175,11 +175,11 @@ fn builder(executor: Executor, has_pages: bool) -> Builder<Executor> {
 /// arrives completely. A service that has the whole request times out earlier, with a better error.
 /// Both timeouts count from the first poll, not from the arrival of the request.
 async fn with_timeout(
-    mut serving: Serving,
+    serving: &mut Serving,
     limit: Option<Duration>,
 ) -> Result<Response<ResponseBody>, Infallible> {
     let Some(limit) = limit else { return Ok(serving.await) };
-    let response = timeout(limit, &mut serving).await;
+    let response = timeout(limit, &mut *serving).await;
     let expired = || Status::deadline_exceeded("deadline exceeded: grpc-timeout has passed");
     Ok(response.unwrap_or_else(|_| serving.refused(expired())))
 }
@@ -200,7 +200,8 @@ mod tests {
             sleep(takes).await;
             Ok(Status::unavailable("no quorum").into_http())
         };
-        let respond = with_timeout(Serving::begin(None, || Box::pin(service)), limit);
+        let mut serving = Serving::begin(None, || Box::pin(service));
+        let respond = with_timeout(&mut serving, limit);
         sleep(LIMIT / 2).await;
         let Ok(respond) = respond.await;
         Status::from_header_map(respond.headers()).unwrap().code()

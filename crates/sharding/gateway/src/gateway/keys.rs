@@ -41,11 +41,8 @@ impl Gateway {
         let steps = || Steps::Keys(Class::Read, "get", vec![request.key.clone()]);
         let measurement = self.shared.meter.read(call, &request.keyspace);
         let audit = self.shared.auditor.prepare(call, &request.keyspace, steps);
-        self.services
-            .kv
-            .get(call, request)
-            .with_metrics(measurement)
-            .with_audit(audit, outcome_at_revision)
+        let kv = &self.services.kv;
+        audit.run(outcome_at_revision, || kv.get(call, request).with_metrics(measurement))
     }
 
     /// Reads many keys; see [`crate::api::Kv::batch_get`].
@@ -84,7 +81,7 @@ impl Gateway {
                 .with_metrics(measurement)
                 .with_audit(audit, write_outcome);
         }
-        kv.write(call, request).with_metrics(measurement).with_audit(audit, write_outcome)
+        audit.run(write_outcome, || kv.write(call, request).with_metrics(measurement))
     }
 
     /// Does the same as [`Gateway::write`] for a conditional put or delete, but only in `range`. If

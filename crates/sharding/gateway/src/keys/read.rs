@@ -53,7 +53,8 @@ impl KvService {
         let mut gate = ReadGate::new(&call.identity, call.deadline);
         loop {
             let served = if is_monotonic {
-                self.router.read_monotonic(call, locator, &spec, &query).await?
+                // Boxed, because every get moves this future several times.
+                Box::pin(self.router.read_monotonic(call, locator, &spec, &query)).await?
             } else {
                 self.router.read(call, locator, &spec, &query).await?
             };

@@ -18,7 +18,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use holdfast_runtime::{BoxFuture, Deadline, sleep};
+use holdfast_runtime::{BoxFuture, Deadline, box_in_place, sleep};
 
 use super::Authorizer;
 use crate::auth::Identity;
@@ -65,14 +65,18 @@ impl Authorizer {
         })
     }
 
-    /// Runs `call`, and passes its error through [`Self::delay_rejection`].
+    /// Runs the future of `call`, and passes its error through [`Self::delay_rejection`].
     #[inline]
-    pub(crate) fn with_rejection_delay<'a, T>(
+    pub(crate) fn with_rejection_delay<
+        'a,
+        T,
+        F: Future<Output = Result<T, ApiError>> + Send + 'a,
+    >(
         &'a self,
-        call: impl Future<Output = Result<T, ApiError>> + Send + 'a,
+        call: impl FnOnce() -> F,
         from: Option<Deadline>,
     ) -> ApiFuture<'a, T> {
-        Box::pin(Delayed::Running { call, authorizer: self, from })
+        box_in_place(|| Delayed::Running { call: call(), authorizer: self, from })
     }
 }
 
