@@ -60,7 +60,9 @@ impl Reactors {
         let (stop, _) = watch::channel(false);
         let (mut handles, mut threads) = (Vec::new(), Vec::new());
         for i in 0..count {
-            let runtime = Builder::new_current_thread().enable_all().build()?;
+            let mut builder = Builder::new_current_thread();
+            let runtime =
+                builder.enable_all().on_thread_park(crate::account::before_idle).build()?;
             runtime.spawn(crate::account::schedule());
             handles.push(runtime.handle().clone());
             let mut stopped = stop.subscribe();

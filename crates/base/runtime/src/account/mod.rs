@@ -18,6 +18,7 @@ mod preemption;
 mod queues;
 mod reactor;
 mod scheduled;
+mod step_clock;
 #[cfg(test)]
 mod tests;
 mod waits;
@@ -37,12 +38,12 @@ pub use memory::{
 };
 use memory::{Holdings, Pools};
 pub use queues::TaskClass;
+pub(crate) use reactor::{before_idle, poll_transfer_checkpoint, schedule};
 pub use reactor::{
     charge_transfer, checkpoint, is_reactor_shared, only_others_wait, poll_checkpoint,
-    thread_cpu_time,
 };
-pub(crate) use reactor::{poll_transfer_checkpoint, schedule};
 pub use scheduled::{Scheduled, SharedAccount};
+pub use step_clock::thread_cpu_time;
 use waits::WaitTimer;
 pub use waits::{Resource, Waiting};
 
@@ -168,6 +169,7 @@ impl Account {
     }
 
     /// The name of the keyspace.
+    #[inline]
     pub fn keyspace(&self) -> &str {
         &self.0.keyspace
     }
@@ -196,9 +198,9 @@ impl Account {
 
     /// Runs `work` on a thread that is not a reactor, and charges its CPU time.
     pub(crate) fn charge_blocking(&self, work: impl FnOnce()) {
-        let before = reactor::thread_cpu_time();
+        let before = thread_cpu_time();
         work();
-        self.add_cpu(reactor::thread_cpu_time().saturating_sub(before));
+        self.add_cpu(thread_cpu_time().saturating_sub(before));
     }
 
     fn add_cpu(&self, time: Duration) {

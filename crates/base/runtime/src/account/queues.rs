@@ -27,10 +27,8 @@ const SOLE_QUANTUM_NANOS: i64 = 4_000_000;
 const SAVED_NANOS_MAX: i64 = 2_000_000;
 /// Debt above this is forgiven, so that no account waits for long.
 const DEBT_NANOS_MAX: i64 = 50_000_000;
-/// Rounds without work after which the queue of an account is removed.
-const IDLE_ROUNDS_MAX: i64 = 256;
-/// Most of those that one large debt counts for, since it is paid off in no time.
-const IDLE_ROUNDS_AT_ONCE_MAX: i64 = 16;
+/// Time without work after which the queue of an account is removed.
+const IDLE_MAX: Duration = Duration::from_millis(250);
 /// Tasks that are woken together while accounts compete. Those that find no credit left wait again.
 const WAKES_MAX: usize = 16;
 /// The same for an account that is alone.
@@ -57,12 +55,14 @@ pub(super) type Ticket = (TaskClass, u64);
 #[derive(Default)]
 pub(super) struct RunQueues {
     queues: Vec<RunQueue>,
+    /// The time of the last step, since the reactor started.
+    now: Duration,
 }
 
 struct RunQueue {
     account: Account,
     credit_nanos: i64,
-    idle_rounds: i64,
+    used_at: Duration,
     tasks: BTreeMap<Ticket, Waker>,
     /// Set from the beginning of a round until its tasks are woken. New tasks wait meanwhile.
     is_due: bool,
@@ -111,7 +111,15 @@ impl RunQueues {
         let index = self.index_of(account);
         let queue = &mut self.queues[index];
         queue.credit_nanos = (queue.credit_nanos - time.as_nanos() as i64).max(-DEBT_NANOS_MAX);
-        queue.idle_rounds = 0;
+        queue.used_at = self.now;
+    }
+
+    /// Sets the time, and removes the queues of idle accounts.
+    pub(super) fn advance_to(&mut self, now: Duration) {
+        // Each pass visits all queues, so there is one per millisecond at most.
+        if std::mem::replace(&mut self.now, now).as_millis() != now.as_millis() {
+            self.queues.retain(|queue| now <= queue.used_at + IDLE_MAX || !queue.tasks.is_empty());
+        }
     }
 
     /// Returns the CPU time that `account` may still use in this round.
@@ -124,10 +132,23 @@ impl RunQueues {
         self.queues.len() > 1
     }
 
+    /// Whether `account` has recently used the reactor, and no other has.
+    pub(super) fn is_sole(&self, account: &Account) -> bool {
+        matches!(&self.queues[..], [queue] if queue.account == *account)
+    }
+
+    /// Begins a round for an account that is alone, after it has left the reactor idle. Its tasks
+    /// then wait only when they are so many that they would delay consensus.
+    pub(super) fn restore_sole_credit(&mut self) {
+        if let [queue] = &mut self.queues[..] {
+            queue.credit_nanos = SOLE_QUANTUM_NANOS;
+        }
+    }
+
     /// Whether several keyspaces have recently used the reactor.
     pub(super) fn is_shared(&self) -> bool {
         let mut keyspaces = self.queues.iter().filter(|queue| !queue.account.keyspace().is_empty());
-        keyspaces.nth(1).is_some()
+        self.is_contended() && keyspaces.nth(1).is_some()
     }
 
     /// Whether the accounts that wait have used up their credit, and another keyspace has not.
@@ -167,15 +188,13 @@ impl RunQueues {
     fn pay_off(&mut self, debt_nanos: i64) {
         let quantum = if self.is_contended() { QUANTUM_NANOS } else { SOLE_QUANTUM_NANOS };
         let rounds = debt_nanos / quantum + 1;
-        self.queues.retain_mut(|queue| {
+        for queue in &mut self.queues {
             queue.credit_nanos += rounds * quantum;
             queue.is_due = !queue.tasks.is_empty();
             if queue.tasks.is_empty() {
                 queue.credit_nanos = queue.credit_nanos.min(SAVED_NANOS_MAX);
-                queue.idle_rounds += rounds.min(IDLE_ROUNDS_AT_ONCE_MAX);
             }
-            queue.idle_rounds <= IDLE_ROUNDS_MAX || !queue.tasks.is_empty()
-        });
+        }
     }
 
     /// Returns the index of the queue of `account`, which is created if necessary. A queue moves
@@ -186,7 +205,7 @@ impl RunQueues {
             self.queues.push(RunQueue {
                 account: account.clone(),
                 credit_nanos: SAVED_NANOS_MAX,
-                idle_rounds: 0,
+                used_at: self.now,
                 tasks: BTreeMap::new(),
                 is_due: false,
                 clients_go_first: false,

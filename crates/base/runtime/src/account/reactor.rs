@@ -1,6 +1,9 @@
 //! The scheduler's state on one thread: the account of the running task, and the run queues.
 //!
-//! A *step* is the time from one change of account to the next, usually one poll of a task.
+//! A *step* is the time from one change of account to the next. While accounts compete, that is
+//! usually one poll of a task. Reading the clock twice per poll would cost 1 to 2 % of a request.
+//! So the step of an account that is alone lasts until the kernel's next tick, or until the reactor
+//! is idle. It includes the streams between nodes that run meanwhile.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -8,20 +11,15 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use rustix::time::{ClockId, clock_gettime};
-
 use super::Account;
 use super::preemption::Preemption;
 use super::queues::{RunQueues, TaskClass, Ticket};
 use super::scheduled::Payer;
+use super::step_clock::{StepClock, thread_cpu_time};
 use crate::yield_now;
 
 /// Time for which a step may run before a [`checkpoint`] ends it, even without credit.
 const STEP_MIN: Duration = Duration::from_micros(250);
-/// Shortest interval between two readings of the thread's CPU clock, which take a system call.
-const CPU_CLOCK_INTERVAL: Duration = Duration::from_micros(250);
-/// While keyspaces share the reactor, the clock is also read after each step of this length.
-const SHARED_CHECKED_STEP_MIN: Duration = Duration::from_micros(50);
 /// The approximate CPU time for sending or receiving a byte, and writing it to the journal.
 const TRANSFER_NANOS_PER_BYTE: u64 = 6;
 
@@ -31,7 +29,7 @@ thread_local! {
 }
 
 struct ThreadState {
-    /// The payer of the step in progress.
+    /// The payer of the running task.
     payer: Payer,
     /// `None` on a thread that is not a reactor.
     scheduler: Option<Scheduler>,
@@ -39,19 +37,17 @@ struct ThreadState {
 
 struct Scheduler {
     queues: RunQueues,
-    step_began: Instant,
-    /// The last reading of the thread's CPU clock, and when it was taken.
-    cpu_clock: (Duration, Instant),
+    /// The account that pays for the step in progress.
+    step: Option<(Account, TaskClass)>,
+    clock: StepClock,
     /// Wakes [`schedule`]; set while no task waits.
     idle: Option<Waker>,
 }
 
 /// Makes the calling thread schedule its tasks by account. Must run as a task on that thread.
 pub(crate) async fn schedule() {
-    let now = Instant::now();
-    let cpu_clock = (thread_cpu_time(), now);
-    let queues = RunQueues::default();
-    let scheduler = Scheduler { queues, step_began: now, cpu_clock, idle: None };
+    let (queues, clock) = (RunQueues::default(), StepClock::start());
+    let scheduler = Scheduler { queues, step: None, clock, idle: None };
     THREAD.with_borrow_mut(|thread| thread.scheduler = Some(scheduler));
     let mut preemption = Preemption::default();
     loop {
@@ -74,6 +70,14 @@ pub(crate) async fn schedule() {
         served_at.into_iter().for_each(|time| preemption.record_idle(time.elapsed()));
         tasks.into_iter().for_each(Waker::wake);
     }
+}
+
+/// Ends the step in progress, because the reactor has no work left.
+pub(crate) fn before_idle() {
+    with_scheduler(|scheduler| {
+        scheduler.begin_step(&Payer::NONE);
+        scheduler.queues.restore_sole_credit();
+    });
 }
 
 async fn until_a_task_waits() {
@@ -138,8 +142,12 @@ pub fn poll_checkpoint(context: &mut Context<'_>) -> Poll<()> {
         else {
             return false;
         };
-        let step = scheduler.step_began.elapsed();
-        step >= STEP_MIN && step >= scheduler.queues.credit(account)
+        let step = scheduler.clock.elapsed();
+        let is_due = step >= STEP_MIN && step >= scheduler.queues.credit(account);
+        if is_due {
+            scheduler.begin_step(&thread.payer);
+        }
+        is_due
     });
     if is_due {
         context.waker().wake_by_ref();
@@ -148,33 +156,48 @@ pub fn poll_checkpoint(context: &mut Context<'_>) -> Poll<()> {
     Poll::Ready(())
 }
 
-/// Begins a step for `payer`, and swaps that with the payer of the calling task. Returns false if
+/// Begins a poll for `payer`, and swaps that with the payer of the calling task. Returns false if
 /// it has to wait; `waker` is then woken when it may run.
-pub(super) fn begin_step(payer: &mut Payer, ticket: &mut Option<Ticket>, waker: &Waker) -> bool {
+pub(super) fn begin_poll(payer: &mut Payer, ticket: &mut Option<Ticket>, waker: &Waker) -> bool {
     THREAD.with_borrow_mut(|thread| {
-        if let (Some(account), Some(scheduler)) = (&payer.account, &mut thread.scheduler)
-            && !scheduler.queues.admit(account, payer.class, ticket, waker)
-        {
-            scheduler.idle.take().into_iter().for_each(Waker::wake);
-            return false;
+        if let Some(scheduler) = &mut thread.scheduler {
+            if let Some(account) = &payer.account
+                && !scheduler.queues.admit(account, payer.class, ticket, waker)
+            {
+                scheduler.idle.take().into_iter().for_each(Waker::wake);
+                return false;
+            }
+            if !scheduler.is_step_of(payer) {
+                scheduler.begin_step(payer);
+            }
         }
-        thread.swap(payer);
+        std::mem::swap(&mut thread.payer, payer);
         true
     })
 }
 
-/// Ends a step, and undoes the swap of [`begin_step`].
-pub(super) fn end_step(outer: &mut Payer) {
-    THREAD.with_borrow_mut(|thread| thread.swap(outer));
+/// Ends a poll, and undoes the swap of [`begin_poll`].
+pub(super) fn end_poll(outer: &mut Payer) {
+    THREAD.with_borrow_mut(|thread| {
+        std::mem::swap(&mut thread.payer, outer);
+        let Some(scheduler) = &mut thread.scheduler else { return };
+        let is_sole = |(account, _): &(Account, _)| scheduler.queues.is_sole(account);
+        let may_continue = (thread.payer.account.is_none() || scheduler.is_step_of(&thread.payer))
+            && scheduler.step.as_ref().is_some_and(is_sole)
+            && !scheduler.clock.has_ticked();
+        if !may_continue {
+            scheduler.begin_step(&thread.payer);
+        }
+    });
 }
 
 /// Moves the calling task and its connection to `account`, if the task has another one.
 pub(super) fn enter(account: Account) {
     THREAD.with_borrow_mut(|thread| {
         if thread.payer.account.as_ref().is_some_and(|current| *current != account) {
-            thread.charge_step();
             thread.payer.owner.iter().for_each(|owner| owner.set(Some(account.clone())));
             thread.payer.account = Some(account);
+            thread.scheduler.iter_mut().for_each(|scheduler| scheduler.begin_step(&thread.payer));
         }
     });
 }
@@ -199,36 +222,31 @@ fn with_scheduler<T>(work: impl FnOnce(&mut Scheduler) -> T) -> Option<T> {
     THREAD.with_borrow_mut(|thread| thread.scheduler.as_mut().map(work))
 }
 
-impl ThreadState {
-    fn swap(&mut self, payer: &mut Payer) {
-        if self.payer.account.is_some() || payer.account.is_some() {
-            self.charge_step();
-        }
-        std::mem::swap(&mut self.payer, payer);
+impl Scheduler {
+    /// Whether the step in progress can include a poll for `payer`. The consensus of an account
+    /// that is alone can use its credit, since it gets more at once.
+    fn is_step_of(&self, payer: &Payer) -> bool {
+        let Some((account, class)) = &self.step else { return payer.account.is_none() };
+        let is_sole = *class != TaskClass::Consensus && self.queues.is_sole(account);
+        payer.account.as_ref() == Some(account) && (*class == payer.class || is_sole)
     }
 
-    /// Charges the step in progress, and begins the next. The CPU clock caps a long step, so that
-    /// an account does not pay for the time in which the kernel ran another thread.
-    fn charge_step(&mut self) {
-        let Some(scheduler) = &mut self.scheduler else { return };
-        let now = Instant::now();
-        let mut step = now - std::mem::replace(&mut scheduler.step_began, now);
-        let (cpu_before, read_at) = scheduler.cpu_clock;
-        let is_checked = step >= SHARED_CHECKED_STEP_MIN && scheduler.queues.is_shared();
-        if is_checked || now - read_at >= CPU_CLOCK_INTERVAL {
-            scheduler.cpu_clock = (thread_cpu_time(), now);
-            // The earlier steps since the last reading were too short to contain a preemption.
-            let earlier =
-                if is_checked { (now - read_at).saturating_sub(step) } else { Duration::ZERO };
-            step = step.min(scheduler.cpu_clock.0.saturating_sub(cpu_before + earlier));
+    /// Charges the step in progress, and begins one for `payer`.
+    fn begin_step(&mut self, payer: &Payer) {
+        let next = payer.account.clone().map(|account| (account, payer.class));
+        if let Some((account, class)) = std::mem::replace(&mut self.step, next) {
+            let time = if self.queues.is_shared() {
+                self.clock.end_shared_step()
+            } else if class == TaskClass::Consensus {
+                self.clock.end_sole_step(Duration::MAX)
+            } else {
+                self.clock.end_sole_step(self.queues.credit(&account))
+            };
+            account.add_cpu(time);
+            self.queues.advance_to(self.clock.uptime());
+            self.queues.charge(&account, class, time);
+        } else if self.step.is_some() {
+            self.clock.skip_step(self.queues.is_shared());
         }
-        let Some(account) = &self.payer.account else { return };
-        account.add_cpu(step);
-        scheduler.queues.charge(account, self.payer.class, step);
     }
-}
-
-/// Returns the CPU time that the calling thread has used. Cost: a system call.
-pub fn thread_cpu_time() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }

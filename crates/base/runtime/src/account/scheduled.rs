@@ -38,7 +38,7 @@ pub(super) struct Payer {
 
 /// A poll in progress, during which the thread has the payer. Dropping this swaps it back, even
 /// after a panic.
-struct Step<'a>(&'a mut Payer);
+struct Polling<'a>(&'a mut Payer);
 
 impl Payer {
     pub const NONE: Self = Self { account: None, class: TaskClass::Client, owner: None };
@@ -104,16 +104,16 @@ impl<F: Future + Unpin> Future for Scheduled<F> {
                 payer.account.clone_from(&account);
             }
         }
-        if !reactor::begin_step(payer, ticket, context.waker()) {
+        if !reactor::begin_poll(payer, ticket, context.waker()) {
             return Poll::Pending;
         }
-        let _step = Step(payer);
+        let _polling = Polling(payer);
         Pin::new(future).poll(context)
     }
 }
 
-impl Drop for Step<'_> {
+impl Drop for Polling<'_> {
     fn drop(&mut self) {
-        reactor::end_step(self.0);
+        reactor::end_poll(self.0);
     }
 }

@@ -13,8 +13,8 @@ use crate::{Pool, PoolError, Reactors, spawn, spawn_on, yield_now};
 
 /// Uses CPU time on the calling thread.
 fn burn(micros: u64) {
-    let until = reactor::thread_cpu_time() + Duration::from_micros(micros);
-    while reactor::thread_cpu_time() < until {}
+    let until = thread_cpu_time() + Duration::from_micros(micros);
+    while thread_cpu_time() < until {}
 }
 
 /// Runs `work` for `account` on the calling thread.
@@ -75,6 +75,35 @@ async fn consensus_waits_for_one_quantum_beside_many_tasks_of_its_own_account() 
 }
 
 #[tokio::test]
+async fn long_polls_of_an_account_that_is_alone_do_not_add_up_to_one_step() {
+    let (reactors, account) = (Reactors::start("test", 1).unwrap(), Accounts::default().of("a"));
+    let polls = spawn_on(reactors.handle(0), async move {
+        let polls = Arc::new(AtomicUsize::new(0));
+        for polls in std::iter::repeat_n(polls.clone(), 16) {
+            let long = async move { (burn(5_000), polls.fetch_add(1, Ordering::Relaxed)) };
+            spawn(account.clone().schedule(Box::pin(long)));
+        }
+        spawn(async move { polls.load(Ordering::Relaxed) }).await.unwrap()
+    });
+    let polls = polls.await.unwrap();
+    assert!(polls <= 3, "{polls} polls of 5 ms ran before a task without an account");
+}
+
+#[tokio::test]
+async fn idle_keyspace_does_not_pay_for_the_work_after_its_heartbeat() {
+    let (reactors, account) = (Reactors::start("test", 1).unwrap(), Accounts::default().of("idle"));
+    let replica = SharedAccount::new(account.clone());
+    let work = spawn_on(reactors.handle(0), async move {
+        for _ in 0..200 {
+            replica.schedule(TaskClass::Consensus, std::future::ready(())).await;
+            burn(500);
+        }
+    });
+    work.await.unwrap();
+    assert!(account.usage().cpu < Duration::from_millis(50), "{:?}", account.usage());
+}
+
+#[tokio::test]
 async fn quiet_account_waits_for_one_busy_account_at_a_time() {
     let (reactors, accounts) = (Reactors::start("test", 1).unwrap(), Accounts::default());
     let busy = (0..20).map(|number| keep_busy(&reactors, &accounts.of(&format!("k{number}")), 4));
@@ -101,15 +130,32 @@ async fn time_in_which_the_reactor_does_not_run_is_not_charged() {
     let (reactors, accounts) = (Reactors::start("test", 1).unwrap(), Accounts::default());
     let (a, b) = (accounts.of("a"), accounts.of("b"));
     let steps = async move {
-        let before = reactor::thread_cpu_time();
+        let before = thread_cpu_time();
         for _ in 0..200 {
             on_behalf_of(&a, || burn(20)).await;
             on_behalf_of(&b, || std::thread::sleep(Duration::from_micros(100))).await;
         }
-        (a.usage().cpu + b.usage().cpu, reactor::thread_cpu_time() - before)
+        (a.usage().cpu + b.usage().cpu, thread_cpu_time() - before)
     };
     let (charged, used) = spawn_on(reactors.handle(0), steps).await.unwrap();
     assert!(charged < used * 3 / 2, "{charged:?} charged for {used:?}");
+}
+
+#[tokio::test]
+async fn account_that_is_alone_pays_for_its_cpu_time_but_not_for_idle_or_suspended_time() {
+    let (reactors, account) = (Reactors::start("test", 1).unwrap(), Accounts::default().of("a"));
+    let steps = account.clone().schedule(Box::pin(async {
+        let before = thread_cpu_time();
+        for _ in 0..200 {
+            burn(500);
+            std::thread::sleep(Duration::from_micros(500));
+            crate::sleep(Duration::from_millis(1)).await;
+        }
+        thread_cpu_time() - before
+    }));
+    let used = spawn_on(reactors.handle(0), steps).await.unwrap();
+    let charged = account.usage().cpu;
+    assert!((used / 2..used * 3 / 2).contains(&charged), "{charged:?} charged for {used:?}");
 }
 
 #[test]
@@ -130,15 +176,21 @@ fn share_is_unused_only_if_a_keyspace_has_credit_and_no_waiting_account_has() {
 }
 
 #[test]
-fn large_debts_do_not_remove_the_queue_of_a_quiet_keyspace() {
+fn keyspace_stops_sharing_a_reactor_after_an_idle_time_and_not_after_many_rounds() {
     let (mut queues, accounts) = (RunQueues::default(), Accounts::default());
     queues.credit(&accounts.of("quiet"));
-    for _ in 0..10 {
+    queues.advance_to(Duration::from_millis(250));
+    for _ in 0..1_000 {
         queues.charge(&accounts.of("a"), TaskClass::Client, Duration::from_millis(50));
         assert!(!queues.admit(&accounts.of("a"), TaskClass::Client, &mut None, Waker::noop()));
         assert_eq!(queues.next_tasks().len(), 1);
     }
     assert!(queues.is_shared());
+    queues.advance_to(Duration::from_millis(251));
+    queues.charge(&accounts.of("quiet"), TaskClass::Consensus, Duration::from_millis(1));
+    assert!(queues.is_sole(&accounts.of("a")), "heartbeats and timers do not count");
+    queues.restore_sole_credit();
+    assert_eq!(queues.credit(&accounts.of("a")), Duration::from_millis(4));
 }
 
 /// Returns whether reading or writing gigabytes yields, although the transport never waits.
@@ -164,10 +216,11 @@ async fn large_transfers_yield_without_credit_or_on_a_shared_reactor() {
         let (reactors, accounts) = (Reactors::start("test", 1).unwrap(), Accounts::default());
         let transfers = async move {
             let (a, b) = (accounts.of("a"), accounts.of("b"));
-            [Some(&a), None, Some(&b), None].map(|account| transfer_yields(is_write, account))
+            [Some(&a), None, Some(&a), Some(&b), None]
+                .map(|account| transfer_yields(is_write, account))
         };
         let yields = spawn_on(reactors.handle(0), transfers).await.unwrap();
-        assert_eq!(yields, [true, false, true, true]);
+        assert_eq!(yields, [true, false, true, true, true]);
     }
 }
 

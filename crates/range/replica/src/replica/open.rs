@@ -484,8 +484,8 @@ impl ReplicaState {
         self.spawn_rounds(queues.reads, Confirmation::Quorum);
         self.spawn_rounds(queues.lease_reads, lease);
         self.spawn(renewals::collect(self.clone(), queues.renewal_requests));
-        self.spawn_as(TaskClass::Replica, background::expire(self.clone()));
-        self.spawn_as(TaskClass::Replica, background::compact(self.clone()));
+        self.spawn(background::expire(self.clone()));
+        self.spawn(background::compact(self.clone()));
         self.spawn(background::purge(self.clone()));
         self.spawn(probes::probe(self.clone()));
     }

@@ -128,13 +128,20 @@ pub(super) struct ResponseBody {
     request: RequestId,
     /// `None` once it has ended.
     body: Option<PacedBody<tonic::body::Body>>,
+    /// The polls that need no checkpoint yet. A unary response takes two.
+    unchecked_polls: u8,
     reconnect: Option<Reconnect>,
 }
 
 impl ResponseBody {
     fn new(request: RequestId, body: tonic::body::Body, held: Option<HeldReservation>) -> Self {
         let held = held.filter(|_| !body.is_end_stream());
-        Self { request, body: Some(PacedBody::new(body, held)), reconnect: None }
+        Self {
+            request,
+            body: Some(PacedBody::new(body, held)),
+            unchecked_polls: 2,
+            reconnect: None,
+        }
     }
 
     fn end(&mut self) {
@@ -154,8 +161,11 @@ impl Body for ResponseBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let request = self.request;
+        match self.unchecked_polls.checked_sub(1) {
+            Some(polls) => self.unchecked_polls = polls,
+            None => ready!(poll_checkpoint(context)),
+        }
         let Some(body) = &mut self.body else { return Poll::Ready(None) };
-        ready!(poll_checkpoint(context));
         match contained(request, || Pin::new(body).poll_frame(context)) {
             Ok(polled) => {
                 // The trailers of a success have only the code.
