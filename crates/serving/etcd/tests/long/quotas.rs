@@ -7,7 +7,7 @@ use holdfast_wire::etcd::etcdserverpb::alarm_request::AlarmAction;
 use holdfast_wire::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 use holdfast_wire::etcd::etcdserverpb::request_op::Request as Step;
 use holdfast_wire::etcd::etcdserverpb::{
-    AlarmType, CompactionRequest, DeleteRangeRequest, StatusRequest, TxnRequest,
+    AlarmType, CompactionRequest, Compare, DeleteRangeRequest, StatusRequest, TxnRequest, compare,
 };
 use holdfast_wire::v1::cluster_client::ClusterClient;
 use holdfast_wire::v1::kv_client::KvClient;
@@ -287,6 +287,26 @@ async fn values_that_writes_return_are_charged() {
     let refused = soon(kv.txn(txn)).await.map(drop).unwrap_err();
     assert_eq!(refused.message(), "etcdserver: too many requests");
     assert_eq!(delete(&mut kv, "large").await, 1);
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn delete_that_compares_long_values_is_subject_to_the_rate() {
+    let running = Running::start().await;
+    let mut kv = running.kv().await;
+    set_rate(&running, 10_000).await;
+    let delete_if = |bytes| {
+        let target_union = Some(compare::TargetUnion::Value(vec![b'x'; bytes].into()));
+        let target = compare::CompareTarget::Value.into();
+        let compare = Compare { key: "k".into(), target, target_union, ..Default::default() };
+        let delete = DeleteRangeRequest { key: "k".into(), ..Default::default() };
+        let success = vec![step(Step::RequestDeleteRange(delete))];
+        TxnRequest { compare: vec![compare; 100], success, ..Default::default() }
+    };
+    soon(kv.txn(delete_if(10_000))).await.unwrap();
+    let refused = soon(kv.txn(delete_if(10_000))).await.map(drop).unwrap_err();
+    assert_eq!(refused.message(), "etcdserver: too many requests");
+    soon(kv.txn(delete_if(100))).await.unwrap();
     running.stop().await;
 }
 

@@ -43,6 +43,10 @@ use crate::rates::{Admitted, Budget, OperationKind, RateEnvironment, RateExceede
 use crate::topology::Topology;
 use crate::types::{ApiError, ApiResponse, Observer};
 
+/// Maximum size of an exempt delete or transaction. It is replicated whole, although it stores
+/// nothing.
+const EXEMPT_BYTES_MAX: usize = 64 * 1024;
+
 /// Applies the rates of keyspaces to the operations that this node serves.
 pub(crate) struct RateLimiter {
     budgets: RateLimits,
@@ -315,10 +319,15 @@ fn bytes_of(reply: &QueryResult) -> usize {
     }
 }
 
-/// Whether a command neither adds nor reads data.
+/// Whether a command neither adds nor reads data, and carries no long values to compare.
 fn is_exempt(command: &kv::Command) -> bool {
-    !adds_data(command)
-        && !command.items.iter().filter_map(|item| item.operation.as_ref()).any(is_read)
+    let is_long = |operation: &kv::Operation| {
+        use kv::Operation::{Delete, Etcd, Txn};
+        matches!(operation, Delete(_) | Txn(_) | Etcd(_))
+            && operation.encoded_len() > EXEMPT_BYTES_MAX
+    };
+    let mut operations = command.items.iter().filter_map(|item| item.operation.as_ref());
+    !adds_data(command) && !operations.any(|operation| is_read(operation) || is_long(operation))
 }
 
 #[cfg(test)]
