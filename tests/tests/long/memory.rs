@@ -3,9 +3,9 @@
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use h2::RecvStream;
 use h2::client::{ResponseFuture, SendRequest};
-use holdfast_tests::{Node, Options, PATIENCE, scenario};
+use h2::{RecvStream, SendStream};
+use holdfast_tests::{Cluster, Node, Options, PATIENCE, scenario};
 use holdfast_wire::etcd::etcdserverpb as pb;
 use holdfast_wire::v1;
 use prost::Message;
@@ -33,6 +33,17 @@ impl Connection {
 
     /// Sends a gRPC request of one message.
     async fn send(&mut self, path: &str, message: &impl Message) -> Result<ResponseFuture> {
+        let (response, mut body) = self.begin(path, message).await?;
+        let _ = body.send_data(Bytes::new(), true);
+        Ok(response)
+    }
+
+    /// Sends the first message of a stream of requests.
+    async fn begin(
+        &mut self,
+        path: &str,
+        message: &impl Message,
+    ) -> Result<(ResponseFuture, SendStream<Bytes>)> {
         let head = http::Request::post(format!("http://node{path}"))
             .header("content-type", "application/grpc")
             .header("grpc-timeout", "60S");
@@ -40,8 +51,9 @@ impl Connection {
         let (response, mut body) = self.0.send_request(head.body(())?, false)?;
         let length = (message.encoded_len() as u32).to_be_bytes();
         // This fails if the node has refused the stream already, which the response shows.
-        let _ = body.send_data([&[0][..], &length, &message.encode_to_vec()].concat().into(), true);
-        Ok(response)
+        let _ =
+            body.send_data([&[0][..], &length, &message.encode_to_vec()].concat().into(), false);
+        Ok((response, body))
     }
 }
 
@@ -175,6 +187,61 @@ fn events_for_unread_watches_stay_within_the_budget_and_delay_no_others_for_long
             kv.put(put("k", &value)).await?;
             try_join_all(reading.iter_mut().map(|body| read(body, EVENT_BYTES))).await?;
         }
+        check_growth(node, before_mib, 128)
+    });
+}
+
+/// Starts four nodes, so that one has no replica of the etcd keyspace.
+fn with_a_forwarding_node() -> Options {
+    Options::nodes(4).slow_elections().set("admission.node_bytes_max=64MiB")
+}
+
+/// Returns the node that has no replica of `keyspace`.
+async fn forwarding_node<'a>(cluster: &'a Cluster, keyspace: &str) -> Result<&'a Node> {
+    for number in 1..=cluster.size() {
+        if !cluster.status(number).await?.replicas.iter().any(|it| it.keyspace == keyspace) {
+            return Ok(cluster.node(number));
+        }
+    }
+    bail!("every node has a replica of {keyspace}")
+}
+
+#[test]
+fn long_events_for_forwarded_watches_stay_within_the_budget() {
+    const EVENT_BYTES: usize = 1_000_000;
+    scenario(with_a_forwarding_node(), async |cluster| {
+        kv(&cluster.node(1).client).await?.put(put("other", "")).await?;
+        let node = forwarding_node(cluster, "etcd").await?;
+        let (mut kv, mut connection) = (kv(&node.client).await?, Connection::open(node).await?);
+        let mut watches = Vec::new();
+        for _ in 0..600 {
+            watches.push(received(connection.send(ETCD_WATCH, &etcd_watch("k")).await?, 1).await?);
+        }
+        let nodes = || (1..=cluster.size()).map(|number| cluster.node(number));
+        let before_mib = nodes().map(peak_mib).collect::<Result<Vec<_>>>()?;
+        for _ in 0..2 {
+            kv.put(put("k", &"x".repeat(EVENT_BYTES))).await?;
+            try_join_all(watches.iter_mut().map(|body| read(body, EVENT_BYTES))).await?;
+        }
+        nodes().zip(before_mib).try_for_each(|(node, mib)| check_growth(node, mib, 320))
+    });
+}
+
+#[test]
+fn idle_streams_that_have_sent_a_long_message_stay_within_the_budget() {
+    scenario(Options::nodes(1).set("admission.watch_bytes_max=64MiB"), async |cluster| {
+        let node = cluster.node(1);
+        let (before_mib, mut connection) = (peak_mib(node)?, Connection::open(node).await?);
+        let resume_token = vec![0; 1_000_000].into();
+        let create = v1::WatchCreate { key: "k".into(), resume_token, ..<_>::default() };
+        let long = v1::WatchRequest { request: Some(v1::watch_request::Request::Create(create)) };
+        let mut open = Vec::new();
+        for _ in 0..300 {
+            let (response, requests) = connection.begin("/holdfast.v1.Kv/Watch", &long).await?;
+            open.extend(received(response, 1).await.map(|responses| (requests, responses)));
+        }
+        ensure!((20..100).contains(&open.len()), "{} streams are open", open.len());
+        kv(&node.client).await?.put(put("k", &"x".repeat(1_000_000))).await?;
         check_growth(node, before_mib, 128)
     });
 }

@@ -70,6 +70,10 @@ impl ReceiveBudget {
                     let data = frame.into_data().unwrap_or_default();
                     at_most("request size in bytes", bytes_max, read.len() + data.len())?;
                     arrival.add(data.len())?;
+                    // Doubling the buffer up to the end would copy most of the body again.
+                    if read.len() + data.len() >= announced / 8 {
+                        read.reserve(announced.saturating_sub(read.len()));
+                    }
                     read.extend_from_slice(&data);
                 }
                 Some(Err(_)) => {
@@ -112,14 +116,21 @@ impl ReceiveReservation {
         })
     }
 
-    /// Keeps the reservation of a complete message until the calling request has its response,
-    /// since the decoded request is as large.
-    pub fn keep_until_response(&mut self) {
-        if self.is_counted()
-            && let Some(request) = RequestMemory::current()
-        {
-            self.0 = self.0.take().and_then(|charge| request.keep_message(charge));
-        }
+    /// Passes the reservation of a complete message to the calling request, since the decoded
+    /// request is as large.
+    ///
+    /// # Errors
+    /// [`ApiError::Overloaded`] if a stream of requests has no memory for its buffer.
+    pub fn complete(self) -> Result<(), ApiError> {
+        let Some(charge) = self.0 else { return Ok(()) };
+        let Some(request) = RequestMemory::current() else { return Ok(()) };
+        request.keep_message(charge).map_err(|over| ApiError::Overloaded {
+            what: format!(
+                "the open streams would need {over}; close streams, send shorter messages, or \
+                 raise admission.watch_bytes_max"
+            ),
+            retry_after: RETRY_AFTER,
+        })
     }
 }
 

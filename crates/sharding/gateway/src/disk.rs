@@ -10,11 +10,12 @@ use std::io;
 use std::time::Duration;
 
 use holdfast_kv as kv;
-use holdfast_runtime::account::Account;
+use holdfast_runtime::account::{Account, RequestMemory};
 use holdfast_runtime::request::RequestId;
 use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{BoxFuture, CallerInterest, Deadline, Pool, PoolError, Priority, Workers};
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::task;
 
 use crate::errors::ApiError;
 use crate::keyed_semaphore::KeyedSemaphore;
@@ -22,6 +23,9 @@ use crate::keyed_semaphore::KeyedSemaphore;
 /// Threads for lookups, per reactor: they wait for the disk most of the time, and a disk serves
 /// many reads at once.
 const LOOKUP_THREADS_PER_REACTOR: usize = 8;
+/// Concurrent lookups of one keyspace for one stream from another node. Their results wait for the
+/// link, outside of any memory pool.
+const FORWARDED_LOOKUPS_MAX: usize = 32;
 /// Concurrent scans of one keyspace, per reactor. They mostly need CPU time, so this is one per
 /// core by default.
 const SCAN_THREADS_PER_REACTOR: usize = 2;
@@ -58,8 +62,9 @@ pub struct DiskReader {
     lookups: Pool,
     scans: Pool,
     full_scans: Pool,
-    /// Limits each keyspace to `scans_max` scans and one full scan at a time.
-    permits: KeyedSemaphore<(ReadKind, Option<String>)>,
+    /// Limits the concurrent scans, full scans and forwarded lookups of each keyspace. Lookups are
+    /// limited by task, since the task of a stalled stream keeps the permits that it is granted.
+    permits: KeyedSemaphore<(ReadKind, Option<String>, Option<task::Id>)>,
     scans_max: usize,
     backups: Pool,
 }
@@ -126,14 +131,17 @@ impl DiskReader {
 
     /// Waits until the calling task's keyspace may start another read of this kind.
     async fn acquire_permit(&self, kind: ReadKind) -> Option<OwnedSemaphorePermit> {
-        let permits = match kind {
-            ReadKind::Scan => self.scans_max,
-            ReadKind::FullScan => 1,
+        let (permits, task) = match kind {
+            ReadKind::Scan => (self.scans_max, None),
+            ReadKind::FullScan => (1, None),
+            ReadKind::Lookup if RequestMemory::current().is_none() => {
+                (FORWARDED_LOOKUPS_MAX, task::try_id())
+            }
             ReadKind::Lookup | ReadKind::Backup => return None,
         };
         let keyspace = Account::current().map(|account| account.keyspace().to_owned());
         // The semaphore is never closed.
-        self.permits.semaphore((kind, keyspace), permits).acquire_owned().await.ok()
+        self.permits.semaphore((kind, keyspace, task), permits).acquire_owned().await.ok()
     }
 
     /// Runs `job` on `reader` in a thread that may wait for the disk, until `deadline` at most.
@@ -194,7 +202,32 @@ pub(crate) fn engine_error(error: kv::Error) -> ApiError {
 mod tests {
     use std::sync::{Arc, Barrier};
 
+    use futures_util::FutureExt;
+    use holdfast_runtime::account::Accounts;
+    use tokio::task::coop::unconstrained;
+
     use super::*;
+
+    #[tokio::test]
+    async fn forwarded_lookups_are_limited_for_each_keyspace_and_stream() {
+        let disk = Arc::new(DiskReader::start(&Workers::Threads, 1).unwrap());
+        let accounts = Accounts::default();
+        let stream = || {
+            let (disk, accounts) = (disk.clone(), accounts.clone());
+            holdfast_runtime::spawn(async move {
+                let permit = |keyspace| {
+                    let permit = Box::pin(unconstrained(disk.acquire_permit(ReadKind::Lookup)));
+                    accounts.of(keyspace).schedule(permit).now_or_never()
+                };
+                ["a", "b"]
+                    .map(|name| (0..READS_MAX).map_while(|_| permit(name)).collect::<Vec<_>>())
+            })
+        };
+        let stalled = stream().await.unwrap();
+        for permits in stream().await.unwrap().iter().chain(&stalled) {
+            assert_eq!(permits.len(), FORWARDED_LOOKUPS_MAX);
+        }
+    }
 
     #[test]
     fn reads_of_all_kinds_run_at_once_and_more_of_them_with_more_reactors() {

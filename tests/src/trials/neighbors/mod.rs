@@ -44,7 +44,7 @@ const P99_RATIO_MAX: f64 = 3.0;
 const P99_FLOOR_MS: f64 = 50.0;
 const P99_RATIO_TARGET: f64 = 2.0;
 /// The terms of a node's memory budget, as in `docs/reference/limits.md`: a setting, its value in
-/// MiB, and the number of pools of that size.
+/// MiB, and the number of pools of that size. The pool for forwarded watches stays empty.
 const BUDGETS: [(&str, u64, u64); 6] = [
     ("engine.cache_bytes", 32, 1),
     ("engine.index_bytes", 16, 1),

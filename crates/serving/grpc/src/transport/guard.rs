@@ -10,6 +10,7 @@
 //! * The received parts of long messages count against the node's memory budget for incoming
 //!   requests ([`ReceiveBudget`]). Links may be slow, so a slow message is aborted only when that
 //!   budget runs low.
+//! * tonic's buffer keeps the size of the longest message, so that counts until the stream ends.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -152,7 +153,6 @@ where
         if self.ended {
             return Poll::Ready(None);
         }
-        self.frames.release_decoded();
         let frame = match Pin::new(&mut self.body).poll_frame(context) {
             Poll::Ready(frame) => frame,
             Poll::Pending => {
@@ -198,8 +198,7 @@ struct FrameReader {
     /// Bytes of the message still to come.
     message_bytes: usize,
     arrivals: ReceiveBudget,
-    /// The reservation of the last message. It is kept until the message is decoded, that is, until
-    /// the body is polled again.
+    /// The reservation of the message that is arriving.
     arrival: Option<ReceiveReservation>,
 }
 
@@ -209,13 +208,6 @@ impl FrameReader {
         Self { limit, prefix, prefix_bytes: 0, message_bytes: 0, arrivals, arrival: None }
     }
 
-    /// Called when the body is polled again, which means that every complete message is decoded.
-    fn release_decoded(&mut self) {
-        if self.message_bytes == 0 {
-            self.arrival = None;
-        }
-    }
-
     fn read(&mut self, mut data: &[u8]) -> Result<(), ApiError> {
         while !data.is_empty() {
             let skip = self.message_bytes.min(data.len());
@@ -223,7 +215,7 @@ impl FrameReader {
             self.arrival.as_mut().map_or(Ok(()), |arrival| arrival.add(skip))?;
             data = data.get(skip..).unwrap_or_default();
             if self.message_bytes == 0 {
-                self.arrival.iter_mut().for_each(ReceiveReservation::keep_until_response);
+                self.arrival.take().map_or(Ok(()), ReceiveReservation::complete)?;
                 data = self.read_prefix(data)?;
             }
         }
@@ -281,7 +273,7 @@ impl FrameReader {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
-    use holdfast_runtime::account::{Accounts, MemoryLimits};
+    use holdfast_runtime::account::{Accounts, ConnectionMemory, MemoryLimits, MemoryPool};
 
     use super::*;
 
@@ -392,13 +384,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_that_is_silent_after_a_long_message_holds_nothing() {
-        let arrivals = budget(150_000);
-        let long = || Bytes::from(message(100_000));
-        let mut silent = guarded(vec![long()], &arrivals);
-        assert!(next(&mut silent).await.is_ok());
-        assert!(next(&mut silent).now_or_never().is_none());
-        let mut other = guarded(vec![long()], &arrivals);
-        assert!(next(&mut other).await.is_ok());
+    async fn stream_holds_the_size_of_its_longest_message_for_its_keyspace_until_it_ends() {
+        let accounts = Accounts::new(MemoryLimits::uniform(1_000_000));
+        let messages = [50_000, 100_000, 20_000, 10].map(|bytes| Bytes::from(message(bytes)));
+        let mut silent = guarded(messages.into(), &ReceiveBudget::new(accounts.clone()));
+        let request = ConnectionMemory::default().begin_request(true).unwrap();
+        request.begin_response();
+        while let Some(frame) = request.enter(|| next(&mut silent).now_or_never()) {
+            frame.unwrap();
+        }
+        request.enter(|| accounts.enter("a"));
+        assert_eq!(accounts.of("a").usage().memory_bytes, 100_000);
+        assert_eq!(accounts.memory_bytes(MemoryPool::Requests), 0, "it delays no request");
+        drop(request);
+        assert_eq!(accounts.memory_bytes(MemoryPool::Watches), 0);
     }
 }

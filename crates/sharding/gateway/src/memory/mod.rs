@@ -11,7 +11,8 @@
 //!   take spare memory, for which it never waits.
 //!
 //! A response to another node reserves nothing, so no node waits for the memory of another. The
-//! connection between them is the bound: responses are produced only as fast as they are sent.
+//! connection between them is the bound: reads are polled only as fast as their responses are sent,
+//! and only a few of each keyspace read the disk meanwhile.
 
 mod batch;
 

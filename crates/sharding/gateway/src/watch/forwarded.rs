@@ -21,12 +21,14 @@ use futures_util::{Stream, StreamExt};
 use holdfast_access::Interval;
 use holdfast_kv as kv;
 use holdfast_model::{NodeId, RangeEpoch, RangeId, Revision};
+use holdfast_runtime::account::Account;
 use holdfast_runtime::interval;
 use holdfast_wire::peer::v1::{ForwardWatchRequest, ForwardWatchResponse};
 use holdfast_wire::v1;
 
 use super::WatchService;
 use super::range_watcher::{Filter, LocalSource, RangeItem, WATCHER_BYTES};
+use super::stream_buffer::StreamBuffer;
 use crate::auth::Identity;
 use crate::convert;
 use crate::topology::{Target, not_hosted};
@@ -51,6 +53,7 @@ pub(super) struct RemoteSource {
     pub backlog: Backlog,
     /// The stream's share of the node's memory budget for watches.
     _charge: WatchCharge,
+    buffer: StreamBuffer,
 }
 
 /// Whether the serving node still has past events to send. The receiver has no way to ask it, and
@@ -103,19 +106,8 @@ pub(super) async fn open(
     let opened = call.deadline.limit(opening).await;
     let late = |_| ApiError::NotHere(format!("node {} did not open the watch in time", node.0));
     let (responses, header) = opened.map_err(late)??;
-    let _charge = WatchCharge::forced(service.account_of_range(range), STREAM_BYTES);
     let backlog = if from.is_some() { Backlog::Resumed } else { Backlog::None };
-    Ok((
-        RemoteSource {
-            range,
-            responses,
-            parts: <_>::default(),
-            users_revision: 0,
-            backlog,
-            _charge,
-        },
-        header,
-    ))
+    Ok((RemoteSource::new(range, responses, backlog, service.account_of_range(range)), header))
 }
 
 fn header_of(response: ForwardWatchResponse) -> Result<Header, ApiError> {
@@ -130,10 +122,31 @@ pub(super) fn broken(range: RangeId) -> ApiError {
 }
 
 impl RemoteSource {
+    fn new(
+        range: RangeId,
+        responses: BoxStream<'static, ForwardWatchResponse>,
+        backlog: Backlog,
+        account: Account,
+    ) -> Self {
+        let _charge = WatchCharge::forced(account.clone(), STREAM_BYTES);
+        let (parts, buffer) = (kv::EventPacker::default(), StreamBuffer::new(account));
+        Self { range, responses, parts, users_revision: 0, backlog, _charge, buffer }
+    }
+
     /// Returns the next item. After an error, the watch can be continued after the last item.
     pub async fn next(&mut self) -> Result<RangeItem, ApiError> {
+        let item = self.receive().await;
+        if item.is_err() || self.buffer.is_needed_by_others() {
+            (self.responses, self.parts) = (stream::empty().boxed(), kv::EventPacker::default());
+            self.buffer.release();
+        }
+        item
+    }
+
+    async fn receive(&mut self) -> Result<RangeItem, ApiError> {
         loop {
             let mut response = self.responses.next().await.ok_or_else(|| broken(self.range))?;
+            self.buffer.record(&response);
             let events = std::mem::take(&mut response.events);
             let more = response.more;
             self.users_revision = response.users_revision;
@@ -167,6 +180,7 @@ pub(crate) fn serve_forwarded(
     let range = RangeId(request.range_id);
     let is_resumed = request.from_revision != 0;
     let roles = service.authorizer.roles.clone();
+    let buffer = StreamBuffer::new(service.account_of_range(range));
     let opened = service.topology.local.check_serving().and_then(|()| {
         let key_bytes = request.start.len() + request.end.len();
         let charge = WatchCharge::new(
@@ -222,7 +236,7 @@ pub(crate) fn serve_forwarded(
         };
         Some((responses, Some(state)))
     });
-    let responses = stream::iter(first).chain(rest.flatten());
+    let responses = buffer.limit(stream::iter(first).chain(rest.flatten()).boxed());
     responses
         .map(move |response| ForwardWatchResponse { users_revision: roles.revision(), ..response })
 }
@@ -273,6 +287,8 @@ fn failed(error: &ApiError) -> ForwardWatchResponse {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_runtime::account::Accounts;
+
     use super::*;
 
     fn event(key: usize, value: usize) -> kv::Event {
@@ -288,16 +304,8 @@ mod tests {
 
     async fn received(responses: Vec<ForwardWatchResponse>) -> Vec<kv::RevisionEvents> {
         let responses = stream::iter(responses).boxed();
-        let _charge = WatchCharge::forced(crate::testing::gateway().accounts().of("default"), 0);
-        let (range, backlog) = (RangeId(1), Backlog::None);
-        let mut remote = RemoteSource {
-            range,
-            responses,
-            parts: <_>::default(),
-            users_revision: 0,
-            backlog,
-            _charge,
-        };
+        let account = Accounts::default().of("default");
+        let mut remote = RemoteSource::new(RangeId(1), responses, Backlog::None, account);
         let mut revisions = Vec::new();
         while let Ok(RangeItem::Events { revisions: more, .. }) = remote.next().await {
             revisions.extend(more);

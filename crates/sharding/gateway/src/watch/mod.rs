@@ -33,6 +33,7 @@ mod range_watcher;
 mod replaced;
 mod shared;
 mod skipping;
+mod stream_buffer;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

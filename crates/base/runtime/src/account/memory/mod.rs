@@ -41,7 +41,7 @@ pub use request::{RequestMemory, ResponseFlow, SMALL_RESPONSE_BYTES_MAX, StreamG
 use waiters::{Waiter, Waiters};
 
 /// The number of [`MemoryPool`]s.
-const POOLS: usize = 7;
+const POOLS: usize = 8;
 
 /// A part of the node's memory that has its own limit. They are separate so that a request never
 /// waits for a pool in which it holds memory, and unread streams do not delay other responses.
@@ -62,6 +62,8 @@ pub enum MemoryPool {
     Assembly,
     /// Writes that are being replicated by the leaders on this node. The excess is refused.
     Proposals,
+    /// The buffers of watches between nodes. A watch without memory is opened again later.
+    ForwardedEvents,
 }
 
 /// The sizes of the pools.
@@ -218,17 +220,25 @@ impl Charge {
         charge.await.expect("a waiter leaves its queue only with a charge or with its ticket")
     }
 
+    /// Whether its keyspace holds more than half of its current share.
+    pub fn is_share_scarce(&self) -> bool {
+        let [_, keyspace, _] = self.holder.held();
+        keyspace > self.holder.headroom(0)
+    }
+
     /// Whether its keyspace and its connection are within their shares, apart from this charge.
-    fn is_within_shares(&self) -> bool {
+    pub fn is_within_shares(&self) -> bool {
         self.holder.is_within_shares(self.bytes)
     }
 
-    /// Whether it can grow to `bytes` regardless of the shares. That must leave half of the pool's
-    /// reserve to other keyspaces, unless its keyspace holds little else.
+    /// Whether it can grow to `bytes` regardless of the shares. Its keyspace may then hold 15 times
+    /// as much as stays free, or more if it holds little else. So a keyspace that has reached this
+    /// limit leaves memory for the results of others.
     fn may_exceed_shares(&self, bytes: usize) -> bool {
         let [node, keyspace, _] = self.holder.held().map(|held| held.saturating_sub(self.bytes));
         let bytes_max = self.holder.pool().bytes_max;
-        node + bytes <= bytes_max - bytes_max / 16 || keyspace <= bytes_max / 32
+        let free = bytes_max.saturating_sub(node + bytes);
+        keyspace + bytes <= free.saturating_mul(15) || keyspace <= bytes_max / 32
     }
 
     /// Moves the charge to another keyspace, even above its share.
@@ -256,7 +266,9 @@ impl Holdings {
 impl Pools {
     pub(super) fn new(limits: MemoryLimits) -> Self {
         let MemoryLimits { requests_bytes, watches_bytes, responses_bytes: others } = limits;
-        let sizes = [requests_bytes, watches_bytes, others, others, others, others, others];
+        let mut sizes = [others; POOLS];
+        sizes[MemoryPool::Requests as usize] = requests_bytes;
+        sizes[MemoryPool::Watches as usize] = watches_bytes;
         Self(sizes.map(|bytes_max| Pool { bytes_max, ..Pool::default() }))
     }
 }
@@ -323,7 +335,7 @@ impl Holder {
     /// excess only waits, a connection needs no more than keeps its socket busy.
     fn connection_share(&self, headroom: usize) -> usize {
         match self.pool {
-            MemoryPool::Watches => usize::MAX,
+            MemoryPool::Watches | MemoryPool::ForwardedEvents => usize::MAX,
             MemoryPool::Requests => headroom.saturating_mul(8),
             MemoryPool::Pages | MemoryPool::Assembly | MemoryPool::Proposals => headroom,
             MemoryPool::Responses | MemoryPool::Events => headroom / 4,

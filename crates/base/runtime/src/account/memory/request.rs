@@ -75,7 +75,7 @@ struct State {
     flow: ResponseFlow,
     /// The memory of the response that is being produced.
     held: Option<Charge>,
-    /// The memory of the request's own message.
+    /// The memory of the request's own message. In a stream of requests, that of the longest.
     message: Option<Charge>,
     has_responded: bool,
     /// Whether its response updates the estimate of its connection.
@@ -104,7 +104,7 @@ struct Frame {
 }
 
 /// Restores the previous current request when it is dropped, even after a panic.
-struct Scope(Option<RequestMemory>);
+struct Scope<'a>(&'a mut Option<RequestMemory>);
 
 /// Assigns the current request to `keyspace`.
 pub(in crate::account) fn assign_request(accounts: &Accounts, keyspace: &str) {
@@ -160,19 +160,26 @@ impl RequestMemory {
 
     /// Makes this the current request while `work` runs.
     pub fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
-        let _scope = Scope(CURRENT.replace(Some(self.clone())));
+        let mut memory = Some(self.clone());
+        let _scope = Scope::enter(&mut memory);
         work()
     }
 
-    /// Keeps `charge`, that of the request's message, until the response begins. Returns it if that
-    /// has happened, as in a stream of requests.
-    pub fn keep_message(&self, charge: Charge) -> Option<Charge> {
+    /// Keeps `charge`, that of a complete message, until the response begins. A later message
+    /// belongs to a stream of requests, whose buffer keeps the size of the longest one. That size
+    /// is charged to [`MemoryPool::Watches`] until the stream ends.
+    ///
+    /// # Errors
+    /// [`OverShare`]: the stream must end.
+    pub fn keep_message(&self, charge: Charge) -> Result<(), OverShare> {
         let mut state = self.0.state.lock();
-        if state.has_responded {
-            return Some(charge);
+        if !state.has_responded {
+            state.message = Some(charge);
+            return Ok(());
         }
-        state.message = Some(charge);
-        None
+        let empty = || self.0.connection.charge(charge.account().clone(), MemoryPool::Watches);
+        let longest = state.message.get_or_insert_with(empty);
+        longest.try_grow(charge.bytes().saturating_sub(longest.bytes()))
     }
 
     /// Records that the response has begun.
@@ -375,7 +382,7 @@ impl<F: Future + Unpin> Future for WithMemory<F> {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
         let Self { memory, future } = self.get_mut();
-        let _scope = Scope(CURRENT.replace(memory.clone()));
+        let _scope = Scope::enter(memory);
         Pin::new(future).poll(context)
     }
 }
@@ -401,8 +408,16 @@ impl Drop for Request {
     }
 }
 
-impl Drop for Scope {
+impl<'a> Scope<'a> {
+    /// Swaps `memory` with the current request.
+    fn enter(memory: &'a mut Option<RequestMemory>) -> Self {
+        *memory = CURRENT.replace(memory.take());
+        Self(memory)
+    }
+}
+
+impl Drop for Scope<'_> {
     fn drop(&mut self) {
-        drop(CURRENT.replace(self.0.take()));
+        *self.0 = CURRENT.replace(self.0.take());
     }
 }

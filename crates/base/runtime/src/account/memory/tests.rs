@@ -120,6 +120,16 @@ fn a_burst_of_results_that_cannot_wait_leaves_memory_to_other_keyspaces() {
 }
 
 #[test]
+fn keyspace_at_the_limit_for_results_does_not_make_another_lose_one() {
+    let (accounts, connection) = (accounts(256 * MIB), ConnectionMemory::default());
+    let mut writes: Vec<_> = (0..1_000).map(|_| request(&accounts, "a", &connection)).collect();
+    writes.retain(|write| write.try_exceed(MIB));
+    assert_eq!(writes.len(), 240);
+    let [read, write] = [(); 2].map(|()| request(&accounts, "b", &ConnectionMemory::default()));
+    assert!(read.try_hold(10 * MIB) && write.try_exceed(MIB));
+}
+
+#[test]
 fn a_paused_scan_stops_neither_events_nor_an_inner_scan() {
     let (accounts, connection) = (accounts(64 * MIB), ConnectionMemory::default());
     let page = Bytes::from(vec![0; 4 * MIB]);
