@@ -227,8 +227,15 @@ impl Scheduler {
     /// that is alone can use its credit, since it gets more at once.
     fn is_step_of(&self, payer: &Payer) -> bool {
         let Some((account, class)) = &self.step else { return payer.account.is_none() };
-        let is_sole = *class != TaskClass::Consensus && self.queues.is_sole(account);
-        payer.account.as_ref() == Some(account) && (*class == payer.class || is_sole)
+        let is_sole = || self.queues.is_sole(account);
+        match &payer.account {
+            Some(own) if own == account => {
+                *class == payer.class || *class != TaskClass::Consensus && is_sole()
+            }
+            Some(_) => false,
+            // Range 0 has an owner, unlike the streams between nodes.
+            None => payer.owner.is_none() && is_sole(),
+        }
     }
 
     /// Charges the step in progress, and begins one for `payer`.

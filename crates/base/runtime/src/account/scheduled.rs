@@ -76,8 +76,8 @@ impl SharedAccount {
     /// Runs a request of this connection as a task, which works for the connection's account. If
     /// the request enters another account, the connection follows.
     pub fn spawn_request(&self, future: impl Future<Output = ()> + Send + 'static) {
+        let future: BoxFuture<'static, ()> = crate::box_in_place(|| future);
         let payer = Payer { account: self.get(), owner: Some(self.clone()), ..Payer::NONE };
-        let future: BoxFuture<'static, ()> = Box::pin(future);
         tokio::spawn(Scheduled::new(payer, future));
     }
 }

@@ -10,7 +10,9 @@
 
 use std::cell::RefCell;
 use std::convert::Infallible;
-use std::pin::pin;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
@@ -19,7 +21,7 @@ use holdfast_runtime::account::{
     ConnectionMemory, RequestMemory, ResponseFlow, SharedAccount, StreamGate, TaskClass,
 };
 use holdfast_runtime::net::ConnectionInfo;
-use holdfast_runtime::timeout;
+use holdfast_runtime::{sleep, timeout};
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -47,6 +49,14 @@ const KEEP_ALIVE: Duration = Duration::from_secs(30);
 const PING_MAX: Duration = Duration::from_secs(20);
 /// Time that a connection above its tenant's limit has to close after GOAWAY.
 const REFUSED_MAX: Duration = Duration::from_secs(3);
+
+/// The most frequent methods. Once they have their request, they end by its deadline themselves.
+const KEEP_THEIR_DEADLINE: [&str; 4] = [
+    "/holdfast.v1.Kv/Get",
+    "/holdfast.v1.Kv/Put",
+    "/etcdserverpb.KV/Range",
+    "/etcdserverpb.KV/Put",
+];
 
 /// Runs each request of a connection as a task, which begins in the connection's account.
 #[derive(Clone)]
@@ -127,13 +137,14 @@ fn respond(
     let method = request.uri().path().rsplit('/').next().unwrap_or_default();
     let flow = if is_page { ResponseFlow::Single } else { flow_of(method) };
     let is_watch = flow == ResponseFlow::Events || is_page && method == "watch";
+    let keeps_deadline = KEEP_THEIR_DEADLINE.contains(&request.uri().path());
     let (mut serving, memory) = match connection.begin_request(is_watch) {
         Ok(memory) => (router.respond(request), Some(memory)),
         Err(over) => (refuse_stream(&request, is_watch, over), None),
     };
     let gate = memory.as_ref().and_then(|memory| StreamGate::new(memory, flow));
     async move {
-        let serving = pin!(with_timeout(&mut serving, limit));
+        let serving = pin!(with_timeout(&mut serving, limit, keeps_deadline));
         let response = RequestMemory::scope(memory.clone(), serving).await?;
         Ok(response.map(|body| {
             if is_page {
@@ -173,20 +184,30 @@ fn builder(executor: Executor, has_pages: bool) -> Builder<Executor> {
 
 /// Fails a request whose response has not begun within `limit`, for example because its body never
 /// arrives completely. A service that has the whole request times out earlier, with a better error.
-/// Both timeouts count from the first poll, not from the arrival of the request.
+/// Both timeouts count from the first poll, not from the arrival of the request. A method that
+/// `keeps_deadline` needs no second timer if that poll finds the whole request.
 async fn with_timeout(
     serving: &mut Serving,
     limit: Option<Duration>,
+    keeps_deadline: bool,
 ) -> Result<Response<ResponseBody>, Infallible> {
-    let Some(limit) = limit else { return Ok(serving.await) };
-    let response = timeout(limit, &mut *serving).await;
+    let mut timer = pin!(None);
+    let response = poll_fn(|context| {
+        if let Poll::Ready(response) = Pin::new(&mut *serving).poll(context) {
+            return Poll::Ready(Ok(response));
+        }
+        if timer.is_none() && !(keeps_deadline && RequestMemory::has_arrived()) {
+            timer.set(limit.map(sleep));
+        }
+        timer.as_mut().as_pin_mut().map_or(Poll::Pending, |timer| timer.poll(context).map(Err))
+    });
+    let response = response.await;
     let expired = || Status::deadline_exceeded("deadline exceeded: grpc-timeout has passed");
-    Ok(response.unwrap_or_else(|_| serving.refused(expired())))
+    Ok(response.unwrap_or_else(|()| serving.refused(expired())))
 }
 
 #[cfg(test)]
 mod tests {
-    use holdfast_runtime::sleep;
     use tonic::Code;
 
     use super::*;
@@ -201,7 +222,7 @@ mod tests {
             Ok(Status::unavailable("no quorum").into_http())
         };
         let mut serving = Serving::begin(None, || Box::pin(service));
-        let respond = with_timeout(&mut serving, limit);
+        let respond = with_timeout(&mut serving, limit, true);
         sleep(LIMIT / 2).await;
         let Ok(respond) = respond.await;
         Status::from_header_map(respond.headers()).unwrap().code()

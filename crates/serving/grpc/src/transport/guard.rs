@@ -23,6 +23,7 @@ use holdfast_gateway::api::ApiError;
 use holdfast_gateway::limits::at_most;
 use holdfast_gateway::{ReceiveBudget, ReceiveReservation};
 use holdfast_model::limits::REQUEST_DEADLINE_MAX;
+use holdfast_runtime::account::RequestMemory;
 use holdfast_runtime::sleep;
 use http::{Request, Response};
 use http_body::{Body, Frame, SizeHint};
@@ -168,7 +169,10 @@ where
             },
             Some(Err(error)) => Some(Err(Status::from_error(error.into()))),
             None => match self.frames.finish() {
-                Ok(()) => None,
+                Ok(()) => {
+                    RequestMemory::record_arrival();
+                    None
+                }
                 Err(error) => Some(Err((self.to_status)(&error))),
             },
         };

@@ -20,8 +20,8 @@ use std::cell::RefCell;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -63,6 +63,7 @@ struct Request {
     connection: ConnectionMemory,
     /// The pool in which its stream is counted.
     stream_pool: MemoryPool,
+    has_arrived: AtomicBool,
     unwritten_bytes: AtomicUsize,
     /// A lock, since other threads may serve a part of the request.
     state: Mutex<State>,
@@ -136,6 +137,7 @@ impl ConnectionMemory {
         Ok(RequestMemory(Arc::new(Request {
             connection: self.clone(),
             stream_pool,
+            has_arrived: AtomicBool::new(false),
             unwritten_bytes: AtomicUsize::new(0),
             state: Mutex::default(),
         })))
@@ -180,6 +182,16 @@ impl RequestMemory {
         let empty = || self.0.connection.charge(charge.account().clone(), MemoryPool::Watches);
         let longest = state.message.get_or_insert_with(empty);
         longest.try_grow(charge.bytes().saturating_sub(longest.bytes()))
+    }
+
+    /// Records that the body of the calling request has been read to its end.
+    pub fn record_arrival() {
+        CURRENT.with_borrow(|it| it.iter().for_each(|it| it.0.has_arrived.store(true, Relaxed)));
+    }
+
+    /// Whether that has happened.
+    pub fn has_arrived() -> bool {
+        CURRENT.with_borrow(|it| it.as_ref().is_some_and(|it| it.0.has_arrived.load(Relaxed)))
     }
 
     /// Records that the response has begun.
