@@ -173,7 +173,9 @@ impl Tenant {
         let hosts = [&format!("{name}.test"), address.split(':').next().unwrap_or_default()];
         let server = ca.sign(&Subject { hosts: &hosts, is_node: true, ..subject("server", 1) });
         std::fs::write(fleet.directory.join(format!("{name}.pem")), server.concat())?;
-        let add = format!("tenant add {name} --existing-keyspace --quota {quota} {flags}");
+        // Without a limit on retained bytes, the metric scales the quota by an estimated history.
+        let quotas = format!("--quota {quota} --quota-retained {quota}");
+        let add = format!("tenant add {name} --existing-keyspace {quotas} {flags}");
         fleet.cli.reports(&add, 0, "of etcd.listen now presents")?;
         let root = dialer(fleet, &[], Some(&ca.sign(&subject("root", 9))))?;
         let rpc = root.rpc(address)?;
