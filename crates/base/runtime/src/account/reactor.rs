@@ -1,7 +1,7 @@
 //! The scheduler's state on one thread: the account of the running task, and the run queues.
 //!
 //! A *step* is the time from one change of account to the next. While accounts compete, that is
-//! usually one poll of a task. Reading the clock twice per poll would cost 1 to 2 % of a request.
+//! usually one poll of a task. Reading the clock twice per poll would cost about 1 % of a request.
 //! So the step of an account that is alone lasts until the kernel's next tick, or until the reactor
 //! is idle. It includes the streams between nodes that run meanwhile.
 

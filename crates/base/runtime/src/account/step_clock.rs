@@ -59,7 +59,7 @@ impl StepClock {
         tick() != self.step_tick
     }
 
-    /// Ends a step that nobody pays for.
+    /// Ends a step that is not charged to any account.
     pub(super) fn skip_step(&mut self, is_shared: bool) {
         if is_shared {
             self.end_shared_step();

@@ -10,7 +10,8 @@
 //!
 //! Invariants:
 //! * Deletions, releases of locks, renewals of locks and leases, and session operations are
-//!   *exempt*: they never wait. They are charged, but never more than what is left.
+//!   *exempt*: they never wait. They are charged, but never more than what is left. A delete or
+//!   transaction above 64 KiB is not exempt.
 //! * Keys and values in a response are always charged in full. An exempt operation that turns out
 //!   to have only read, such as a delete whose condition failed, is subject to the limit after all.
 //! * A transaction across ranges waits once, at its coordinator, before it locks any key. Its

@@ -132,7 +132,7 @@ mod tests {
         error.inspect(|error| assert!(error.may_retry_elsewhere(), "{error}")).is_none()
     }
 
-    /// Returns as many streams of `keyspace` as get a value of 1 MiB, which nobody reads further.
+    /// Returns as many streams of `keyspace` as get a value of 1 MiB, and are then left unread.
     async fn unread(accounts: &Accounts, keyspace: &str) -> Vec<Watch> {
         let mut unread = Vec::new();
         loop {

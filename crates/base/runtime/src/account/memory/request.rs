@@ -189,7 +189,7 @@ impl RequestMemory {
         CURRENT.with_borrow(|it| it.iter().for_each(|it| it.0.has_arrived.store(true, Relaxed)));
     }
 
-    /// Whether that has happened.
+    /// Whether the body of the calling request has been read to its end.
     pub fn has_arrived() -> bool {
         CURRENT.with_borrow(|it| it.as_ref().is_some_and(|it| it.0.has_arrived.load(Relaxed)))
     }
