@@ -16,6 +16,7 @@ mod duration;
 mod evenness;
 mod floor;
 mod ids;
+mod keys_digest;
 pub mod limits;
 mod map;
 mod margin;
@@ -37,6 +38,7 @@ pub use ids::{
     ClientId, ClusterId, KeyspaceId, LeaseId, LogIndex, NodeId, RangeEpoch, RangeId, ReplicaId,
     Revision, StoreId, Term,
 };
+pub use keys_digest::KeysDigest;
 pub use map::{
     ClusterMap, Compaction, History, KeyspaceDescriptor, KeyspaceKind, KeyspaceLimits, MapError,
     NodeDescriptor, RangeDescriptor, ReplicaDescriptor, ReplicaRole, Splits, two_replicas_warning,

@@ -6417,6 +6417,12 @@ pub struct PutRequest {
     /// 0.3.0 reject the put instead of ignoring this field. Requires cluster version 6.
     #[prost(bool, tag = "10")]
     pub keep_expiry: bool,
+    /// If not 0, the time to live of the key if this put creates it. An existing key keeps its expiry
+    /// time or its lease. Also set `ttl_ms` to 0, so that servers before version 0.4.0 reject the put
+    /// instead of ignoring this field. Cannot be combined with `lease_id` or `keep_expiry`. Requires
+    /// cluster version 7.
+    #[prost(uint64, tag = "11")]
+    pub initial_ttl_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PutResponse {
@@ -6519,6 +6525,10 @@ pub struct IncrementRequest {
     /// Disables forwarding to other nodes, as in `GetRequest`.
     #[prost(bool, tag = "6")]
     pub direct: bool,
+    /// If not 0, the time to live of the key if this increment creates it, as in `PutRequest`. Also
+    /// set `ttl_ms` to 0.
+    #[prost(uint64, tag = "7")]
+    pub initial_ttl_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IncrementResponse {
@@ -6539,7 +6549,7 @@ pub struct Compare {
     /// The comparison. The attribute of the key is on the left, the given value on the right.
     #[prost(enumeration = "compare::Operator", tag = "2")]
     pub operator: i32,
-    #[prost(oneof = "compare::Target", tags = "3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "compare::Target", tags = "3, 4, 5, 6, 7, 8, 9, 10")]
     pub target: ::core::option::Option<compare::Target>,
 }
 /// Nested message and enum types in `Compare`.
@@ -6615,12 +6625,39 @@ pub mod compare {
         /// compare can be a guard, and it has no `key` or `operator`.
         #[prost(message, tag = "9")]
         Guard(super::Guard),
+        /// Compares all keys of the interval that begins at `key`, in all ranges. `key` may be empty,
+        /// and the operator must be `OPERATOR_EQUAL`. Requires cluster version 7.
+        #[prost(message, tag = "10")]
+        Interval(super::CompareInterval),
     }
+}
+/// The condition that an interval has exactly the keys and revisions that were read before. It fails
+/// if a key was created, changed or deleted since, or has expired.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CompareInterval {
+    /// The upper bound of the keys, exclusive. Empty means no upper bound.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub end: ::prost::bytes::Bytes,
+    /// The expected keys. Unset means that the interval has no keys. The digests of one transaction
+    /// can count at most 100,000 keys in total.
+    #[prost(message, optional, tag = "2")]
+    pub digest: ::core::option::Option<KeysDigest>,
+}
+/// A summary of a set of keys with their revisions. The digests of disjoint sets can be added, field
+/// by field, so a client can combine pages or apply the events of a watch.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeysDigest {
+    /// The number of keys.
+    #[prost(uint64, tag = "1")]
+    pub count: u64,
+    /// The sum, modulo 2^64, of the 64-bit XXH3 hash of each key, with its revision as the seed.
+    #[prost(fixed64, tag = "2")]
+    pub sum: u64,
 }
 /// One step of a transaction.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TxnOperation {
-    #[prost(oneof = "txn_operation::Operation", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "txn_operation::Operation", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub operation: ::core::option::Option<txn_operation::Operation>,
 }
 /// Nested message and enum types in `TxnOperation`.
@@ -6639,6 +6676,8 @@ pub mod txn_operation {
         DeleteRange(super::TxnDeleteRange),
         #[prost(message, tag = "6")]
         GetRange(super::TxnGetRange),
+        #[prost(message, tag = "7")]
+        ExpiringIncrement(super::TxnExpiringIncrement),
     }
 }
 /// Reads an interval of keys in a transaction, in all ranges.
@@ -6655,7 +6694,8 @@ pub struct TxnGetRange {
     pub limit: u32,
 }
 /// Deletes an interval of keys in a transaction, in all ranges. With more than 100,000 keys, the
-/// transaction fails and changes nothing.
+/// transaction fails and changes nothing. From cluster version 7, it skips the keys that later steps
+/// put, so that a transaction can replace a prefix.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TxnDeleteRange {
     /// The lower bound of the keys, inclusive.
@@ -6695,6 +6735,8 @@ pub struct TxnPut {
     /// If the key does not exist, a transaction fails with `ERROR_CODE_FAILED_PRECONDITION`.
     #[prost(bool, tag = "6")]
     pub keep_expiry: bool,
+    #[prost(uint64, tag = "7")]
+    pub initial_ttl_ms: u64,
 }
 /// A delete in a transaction or batch.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6713,6 +6755,22 @@ pub struct TxnIncrement {
     /// The amount to add.
     #[prost(int64, tag = "2")]
     pub delta: i64,
+}
+/// An increment with a TTL, in a transaction or batch. Set one of the two TTLs. Requires cluster
+/// version 7.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TxnExpiringIncrement {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// The amount to add.
+    #[prost(int64, tag = "2")]
+    pub delta: i64,
+    /// If not 0, a new time to live for the key.
+    #[prost(uint64, tag = "3")]
+    pub ttl_ms: u64,
+    /// If not 0, the time to live of the key if this increment creates it.
+    #[prost(uint64, tag = "4")]
+    pub initial_ttl_ms: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TxnRequest {
@@ -6754,6 +6812,9 @@ pub struct TxnResult {
     /// the lowest of their revisions.
     #[prost(uint64, tag = "5")]
     pub revision: u64,
+    /// For a get of an interval, the digest of `entries`, for a later `CompareInterval`.
+    #[prost(message, optional, tag = "6")]
+    pub digest: ::core::option::Option<KeysDigest>,
 }
 /// The result of a transaction. If a transaction is retried after its results have been compacted,
 /// the retry fails with `FAILED_PRECONDITION`, although the transaction was applied exactly once.
@@ -6837,7 +6898,7 @@ pub struct BatchWriteItem {
     /// The sequence number of this write in the batch's session. Ignored if there is no session.
     #[prost(uint64, tag = "5")]
     pub seq: u64,
-    #[prost(oneof = "batch_write_item::Operation", tags = "1, 2, 3")]
+    #[prost(oneof = "batch_write_item::Operation", tags = "1, 2, 3, 6")]
     pub operation: ::core::option::Option<batch_write_item::Operation>,
 }
 /// Nested message and enum types in `BatchWriteItem`.
@@ -6850,6 +6911,8 @@ pub mod batch_write_item {
         Delete(super::TxnDelete),
         #[prost(message, tag = "3")]
         Increment(super::TxnIncrement),
+        #[prost(message, tag = "6")]
+        ExpiringIncrement(super::TxnExpiringIncrement),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7916,8 +7979,9 @@ pub struct LeaseGrantRequest {
     /// The time to live, from 1,000 ms to 9,000,000,000 seconds (about 285 years).
     #[prost(uint64, tag = "2")]
     pub ttl_ms: u64,
-    /// Selects the range of the lease. The lease is placed by this key's `{tag}`, and can be attached
-    /// to keys that are placed there too. Required unless the keyspace has only one range.
+    /// Selects the range of the lease, which is that of this key. Any key can be attached to the
+    /// lease, and those with the same `{tag}` as this one are the fastest. Before cluster version 7,
+    /// only these can. Required unless the keyspace has only one range.
     #[prost(bytes = "bytes", tag = "3")]
     pub key: ::prost::bytes::Bytes,
     /// The ID for the lease, or 0 to let the server choose one. The upper 32 bits of the ID must equal
