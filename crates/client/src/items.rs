@@ -451,7 +451,7 @@ fn has_small_result(item: &v1::BatchWriteItem) -> bool {
     let returns_previous = match &item.operation {
         Some(Item::Put(put)) => put.return_previous,
         Some(Item::Delete(delete)) => delete.return_previous,
-        Some(Item::Increment(_)) | None => false,
+        Some(Item::Increment(_) | Item::ExpiringIncrement(_)) | None => false,
     };
     item.condition.is_none() && !returns_previous
 }
@@ -466,6 +466,7 @@ pub(crate) fn item_of(
         Kind::Put(put) => Some(Item::Put(put)),
         Kind::Delete(delete) => Some(Item::Delete(delete)),
         Kind::Increment(increment) => Some(Item::Increment(increment)),
+        Kind::ExpiringIncrement(increment) => Some(Item::ExpiringIncrement(increment)),
         Kind::Get(_) | Kind::GetRange(_) | Kind::DeleteRange(_) => None,
     };
     v1::BatchWriteItem { operation, condition, seq: 0 }
@@ -477,6 +478,7 @@ pub(crate) fn position_of(item: &v1::BatchWriteItem) -> u64 {
         Some(Item::Put(put)) => &put.key,
         Some(Item::Delete(delete)) => &delete.key,
         Some(Item::Increment(increment)) => &increment.key,
+        Some(Item::ExpiringIncrement(increment)) => &increment.key,
         None => return 0,
     };
     position(key)

@@ -152,6 +152,7 @@ pub(crate) fn key_of(operation: &v1::txn_operation::Operation) -> &Bytes {
         Kind::GetRange(get) => &get.start,
         Kind::DeleteRange(delete) => &delete.start,
         Kind::Increment(increment) => &increment.key,
+        Kind::ExpiringIncrement(increment) => &increment.key,
     }
 }
 

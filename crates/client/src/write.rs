@@ -185,6 +185,7 @@ impl Put {
             session: None,
             direct: client.inner.config.direct,
             keep_expiry,
+            initial_ttl_ms: 0,
         };
         let limit = client.limit();
         let response = client.mutate(&method::PUT, request, place, limit).await?;
@@ -325,6 +326,7 @@ impl Increment {
             ttl_ms: ttl.map(millis),
             session: None,
             direct: client.inner.config.direct,
+            initial_ttl_ms: 0,
         };
         let limit = client.limit();
         let response = client.mutate(&method::INCREMENT, request, place, limit).await?;
