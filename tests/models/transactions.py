@@ -1,13 +1,16 @@
 #!/usr/bin/env -S python3 -B
 """An exhaustive model of transactions across ranges (docs/internals/transactions.md).
 
-It has attempts, claims, queues, decisions and their recovery, beside reads, writes, a TTL, a lease
-with a lock, guards, and splits. A transaction runs as a whole on a reference store at its Decide.
-Each response must match the reference at a moment of its request, which is strict serializability.
+It has attempts, claims, decisions and their recovery, beside reads, writes, a TTL, a lease with a
+lock, guards, and splits. A transaction runs as a whole on a reference store at its Decide. Each
+response must match the reference at a moment of its request, which is strict serializability.
 
-A range is a linearizable log, so Raft itself is not modelled. Neither are intervals, writes of the
-failure branch, Replay, renewals, forced recovery or timers. Parts vote in any order, which includes
-asking the contested range first. Cuts are in cuts.py.
+Safety must not depend on ranks, queues or hints. So requests pass each other in any order, and an
+attempt can be wounded, or sent away by a hint, at any time before its Decide is proposed. Progress
+is checked in conflicts.py, snapshots of busy keys in snapshots.py, and cuts in cuts.py.
+
+A range is a linearizable log, so Raft itself is not modelled. Neither are intervals, steps of the
+failure branch, Replay, renewals, forced recovery or timers.
 
     transactions.py             checks the protocol, then every defect
     transactions.py DEFECT...   prints a shortest schedule that each defect breaks
@@ -28,7 +31,7 @@ Claims = frozenset[tuple[int, int]]  # key and attempt
 
 
 class Txn(NamedTuple):
-    """If all compares hold, increments keys. Key k is in range k; a lower number is older."""
+    """If all compares hold, increments keys. Key k is in range k."""
 
     home: int
     compares: tuple[tuple[int, int], ...]
@@ -37,6 +40,9 @@ class Txn(NamedTuple):
 
     def parts(self) -> list[int]:
         return sorted(({key for key, _ in self.compares} | set(self.increments)) - {self.home})
+
+    def fails(self, store: Store) -> bool:
+        return any(store[key] != wanted for key, wanted in self.compares)
 
     def vote(self, key: int, value: int) -> str:
         if any(k == key and value != wanted for k, wanted in self.compares):
@@ -51,7 +57,7 @@ def outcome_of(votes: list[str]) -> str:
 class Scene(NamedTuple):
     store: Store
     txns: tuple[Txn, ...]
-    attempts: int = 1  # of the first transaction, besides those that give way
+    attempts: int = 1  # of the first transaction, besides those that follow a wound or a hint
     can_fail: bool = False  # coordinators die or give up, and homes change their term
     writes: tuple[tuple[int, int], ...] = ()  # one client's puts and deletes, in order
     expiring: int = -1  # a key with a TTL
@@ -59,16 +65,16 @@ class Scene(NamedTuple):
     has_scan: bool = False  # of keys 1 and 2 at one point, as if they shared a range
     splits: bool = False
     moves_leader: bool = False  # the home of the first transaction changes its term
-    has_queues: bool = False  # at the leaders, and at one node that coordinates all transactions
+    has_hints: bool = False  # leaders send away attempts whose compares seem to fail
     has_wide_read: bool = False  # of key 1, as the share of a read of several ranges
     leased: int = -1  # a key whose lease also holds a lock
 
 
 class Attempt(NamedTuple):
     txn: int
-    rank: int  # by age and ID; a lower one is older
     votes: tuple[str, ...]  # by key: "" until the part is prepared
-    phase: str = "preparing"  # after "queued"; then "decided", "aborting" and "over"
+    # Then "decided" or "aborting", and "over". After a hint: "leaving", "reading" and "refuting".
+    phase: str = "preparing"
     is_alive: bool = True  # its coordinator; without one, what it has sent may still arrive
     is_deposed: bool = False  # its home has committed an entry of a later term
     record: str = ""  # the decision record at its home
@@ -76,8 +82,7 @@ class Attempt(NamedTuple):
     told: frozenset[tuple[int, str]] = frozenset()  # responses to Resolve in flight
     was_resent: bool = False
     is_at_child: bool = False  # it began after its home had split
-    is_queued: bool = False  # its request has a place in the coordinator's queue
-    waits_at: frozenset[int] = frozenset()  # keys at whose leaders it is queued
+    ignores_hints: bool = False
     saw_lock: bool = False  # its guard held when a part was prepared
 
 
@@ -107,7 +112,7 @@ class World(NamedTuple):
     read: Read | None = Read()
     scan: Scan | None = None
     split_off: frozenset[int] = frozenset()  # keys that have gone to a child
-    is_write_queued: bool = False
+    could_fail: frozenset[int] = frozenset()  # transactions whose compares failed since they began
     is_lease_deferred: bool = False  # it was claimed when it became overdue
     has_lock_passed: bool = False  # to the next holder
 
@@ -152,58 +157,37 @@ class Commit(Model[World]):
         if read and read.moments:
             read = read._replace(moments=read.moments | {reference[:2]})
         scan = s.scan and s.scan._replace(moments=s.scan.moments | {reference[1:]})
-        return s._replace(reference=reference, read=read, scan=scan)
+        return self.note_failures(s._replace(reference=reference, read=read, scan=scan))
+
+    def note_failures(self, s: World) -> World:
+        if not self.scene.has_hints:
+            return s
+        failing = {x.txn for x in s.attempts if self.scene.txns[x.txn].fails(s.reference)}
+        return s._replace(could_fail=s.could_fail | failing)
 
     def is_exclusive(self, txn: Txn, key: int) -> bool:
         expires = key == self.scene.expiring and self.defect != "TTL_CLAIM_SHARED"
         return key in txn.increments or expires
 
-    def holders(self, s: World, key: int, is_exclusive: bool) -> list[int]:
-        """Returns the ranks of the attempts whose claims conflict with an access to the key."""
-        found = [s.attempts[a] for k, a in s.claims if k == key]
-        txns = self.scene.txns
+    def is_claimed(self, s: World, key: int, is_exclusive: bool) -> bool:
+        """Whether a claim conflicts with an access to the key."""
+        txns = [self.scene.txns[s.attempts[a].txn] for k, a in s.claims if k == key]
         if self.defect == "COMPARE_UNCLAIMED":
-            found = [x for x in found if key in txns[x.txn].increments]
-        return [x.rank for x in found if is_exclusive or self.is_exclusive(txns[x.txn], key)]
+            txns = [txn for txn in txns if key in txn.increments]
+        return any(is_exclusive or self.is_exclusive(txn, key) for txn in txns)
 
-    def conflict(self, one: Attempt, other: Attempt, key: int) -> bool:
-        txns = [self.scene.txns[x.txn] for x in (one, other)]
-        is_shared = all(key in txn.increments or key in dict(txn.compares) for txn in txns)
-        return is_shared and any(key in txn.increments for txn in txns)
-
-    def fresh(self, s: World, t: int, rank: int) -> Attempt:
-        phase = "queued" if self.scene.has_queues else "preparing"
-        is_at_child = self.scene.txns[t].home in s.split_off
-        return Attempt(t, rank, ("",) * len(s.store), phase, is_at_child=is_at_child)
+    def fresh(self, s: World, t: int) -> Attempt:
+        return Attempt(t, ("",) * len(s.store), is_at_child=self.scene.txns[t].home in s.split_off)
 
     def begin(self, s: World) -> Iterator[Step]:
         for t in range(len(self.scene.txns)):
             earlier = sum(x.txn == t for x in s.attempts)
             if earlier >= (self.scene.attempts if t == 0 else 1):
                 continue
-            # Only the coordinator's memory has the age. A retry at another leader gets a new one
-            # from that node's clock, so it can be the youngest attempt or the oldest.
-            for rank in (len(self.scene.txns) + earlier, -earlier) if earlier else (t,):
-                label = f"attempt {len(s.attempts)} of transaction {t} begins with rank {rank}"
-                yield Step(label, s._replace(attempts=(*s.attempts, self.fresh(s, t, rank))))
+            after = self.note_failures(s._replace(attempts=(*s.attempts, self.fresh(s, t))))
+            yield Step(f"attempt {len(s.attempts)} of transaction {t} begins", after)
             if not earlier:
                 return  # Another order would only renumber the attempts.
-
-    def await_turn(self, s: World, a: int, attempt: Attempt) -> Iterator[Step]:
-        older = [x for x in s.attempts if x.is_queued and x.rank < attempt.rank]
-        running = self.change(s, a, phase="preparing")
-        if any(self.conflict(attempt, x, key) for x in older for key in range(len(s.store))):
-            yield Step(f"attempt {a} queues at its coordinator", self.change(s, a, is_queued=True))
-            # This counts as a fault, so that progress must not depend on the timer.
-            yield Step(f"attempt {a} runs out of turn", running, True)
-            return
-        txn = self.scene.txns[attempt.txn]
-        at_home = self.holders(s, txn.home, txn.home in txn.increments)
-        if not attempt.is_queued or all(rank > attempt.rank for rank in at_home):
-            yield Step(f"attempt {a} has its turn", running)
-
-    def is_write_queued_at(self, s: World, key: int) -> bool:
-        return s.is_write_queued and self.scene.writes[s.written][0] == key
 
     def is_lease_overdue(self, s: World, key: int) -> bool:
         return key == self.scene.leased and s.is_overdue and s.store[key] != MISSING
@@ -212,42 +196,18 @@ class Commit(Model[World]):
         """Whether the key is stored past its TTL. A leased key is visible until it is removed."""
         return key == self.scene.expiring and s.is_overdue and s.store[key] != MISSING
 
-    def turns_away(self, s: World, attempt: Attempt, key: int) -> bool:
-        """Whether a Prepare gives way to an overdue lease or to a queued request."""
-        if self.is_lease_overdue(s, key) and self.defect != "OVERDUE_LEASE_CLAIMED":
-            return True
-        if self.is_write_queued_at(s, key) and self.defect != "PREPARE_OVERTAKES":
-            return True
-        queued = (x for x in s.attempts if key in x.waits_at)
-        return any(x.rank < attempt.rank and self.conflict(attempt, x, key) for x in queued)
-
     def propose(self, s: World, a: int, key: int) -> Iterator[Step]:
-        """A Prepare or Decide at the leader of the key: it is applied, waits or gives way."""
-        attempt = s.attempts[a]
-        txn = self.scene.txns[attempt.txn]
-        holders = self.holders(s, key, self.is_exclusive(txn, key))
-        is_younger = any(rank < attempt.rank for rank in holders) and self.defect != "YOUNGER_WAITS"
-        if is_younger or (key != txn.home and self.turns_away(s, attempt, key)):
-            if attempt.phase == "preparing":
-                phase = "queued" if self.defect == "QUEUED_WITH_CLAIMS" else "aborting"
-                after = self.change(
-                    s, a, phase=phase, is_queued=self.scene.has_queues, waits_at=frozenset()
-                )
-                yield Step(f"attempt {a} gives way", after)
-        elif holders:
-            if self.scene.has_queues:
-                yield Step(
-                    f"attempt {a} queues at {key}",
-                    self.change(s, a, waits_at=attempt.waits_at | {key}),
-                )
-        elif not self.is_hidden(s, key):  # Otherwise it sees the key expire first.
-            s = self.change(s, a, waits_at=attempt.waits_at - {key})
-            yield self.decide(s, a) if key == txn.home else self.prepare(s, a, key)
+        """Applies a Prepare or Decide, unless it waits for a claim or for an expiry."""
+        txn = self.scene.txns[s.attempts[a].txn]
+        if self.is_claimed(s, key, self.is_exclusive(txn, key)) or self.is_hidden(s, key):
+            return
+        if key == txn.home:
+            yield self.decide(s, a)
+        elif not self.is_lease_overdue(s, key):
+            yield self.prepare(s, a, key)
 
     def coordinate(self, s: World, a: int, attempt: Attempt) -> Iterator[Step]:
         txn = self.scene.txns[attempt.txn]
-        if attempt.phase == "queued":
-            yield from self.await_turn(s, a, attempt)
         if attempt.phase == "preparing":
             for key in [key for key in txn.parts() if not attempt.votes[key]] or [txn.home]:
                 for step in self.propose(s, a, key):
@@ -255,12 +215,22 @@ class Commit(Model[World]):
             if self.defect == "REFUSAL_NOT_DECIDED" and "refused" in attempt.votes:
                 wrong = "" if s.ran[attempt.txn] in ("", "refused") else "a wrong response"
                 yield Step(f"attempt {a} returns a part's refusal", s, False, wrong)
-        if attempt.phase == "aborting" and attempt.is_alive:
+        if attempt.phase == "preparing" and attempt.is_alive:
+            yield Step(f"attempt {a} is wounded", self.change(s, a, phase="aborting"))
+            if self.scene.has_hints and txn.compares and not attempt.ignores_hints:
+                yield Step(f"a hint sends attempt {a} away", self.change(s, a, phase="leaving"))
+        if attempt.phase == "reading" and attempt.is_alive:
+            yield from self.read_compares(s, a)
+        if attempt.phase == "refuting":
+            yield self.refute(s, a)._replace(is_fault=not attempt.is_alive)
+        if attempt.phase in ("aborting", "leaving") and attempt.is_alive:
             # The next attempt begins once the claims of this one are gone.
             if own := sorted(claim for claim in s.claims if claim[1] == a):
                 yield Step(
                     f"attempt {a} releases {own[0][0]}", self.finish(s, a, own[0][0], "abort")
                 )
+            elif attempt.phase == "leaving":
+                yield Step(f"attempt {a} has no claims", self.change(s, a, phase="reading"))
             else:
                 yield Step(f"attempt {a} is over", self.again(s, a))
         if attempt.phase == "decided" and attempt.is_alive:
@@ -277,15 +247,13 @@ class Commit(Model[World]):
             # A Prepare may arrive after its attempt was given up.
             for key in missing:
                 yield from (step._replace(is_fault=True) for step in self.propose(s, a, key))
-        elif attempt.is_alive and missing:
-            yield Step(f"attempt {a} times out", self.change(s, a, phase="aborting"), True)
-        elif attempt.is_alive and self.defect == "ABORT_AFTER_UNKNOWN" and not attempt.told:
-            # Decide is sent, and the coordinator does not learn its outcome.
+        elif attempt.is_alive and self.defect == "ABORT_AFTER_PROPOSAL" and not attempt.told:
+            # Decide is proposed. Then a wound arrives, or the coordinator misses the outcome.
             told = frozenset((key, "abort") for key in txn.parts())
             yield Step(f"attempt {a} gives up", self.change(s, a, told=told), True)
         if self.defect == "PREPARE_RESENT" and not attempt.was_resent:
             for key in txn.parts():
-                if attempt.votes[key] and not self.holders(s, key, True):
+                if attempt.votes[key] and not self.is_claimed(s, key, True):
                     after = self.change(s, a, was_resent=True)._replace(
                         claims=s.claims | {(key, a)}
                     )
@@ -298,24 +266,65 @@ class Commit(Model[World]):
     def again(self, s: World, a: int) -> World:
         attempt = s.attempts[a]
         if self.scene.can_fail or attempt.is_deposed or s.session[attempt.txn]:
-            return self.change(s, a, phase="over", is_queued=False)
-        fresh = self.fresh(s, attempt.txn, attempt.rank)._replace(is_queued=attempt.is_queued)
+            return self.change(s, a, phase="over")
+        return self.restart(s, a, attempt.ignores_hints)
+
+    def restart(self, s: World, a: int, ignores_hints: bool) -> World:
+        """Reuses the number of an attempt that has left no trace."""
+        attempt = s.attempts[a]
+        if not attempt.is_alive or attempt.told or a in {holder for _, holder in s.claims}:
+            return self.change(s, a, phase="over")
+        fresh = self.fresh(s, attempt.txn)._replace(ignores_hints=ignores_hints)
         return s._replace(attempts=put(s.attempts, a, fresh))
+
+    def read_compares(self, s: World, a: int) -> Iterator[Step]:
+        """Reads the compared keys in one step. `read_atomically` shows that two rounds do so."""
+        txn = self.scene.txns[s.attempts[a].txn]
+        is_free = all(self.may_read(s, k) and not self.is_hidden(s, k) for k, _ in txn.compares)
+        if (is_free and txn.fails(s.store)) or self.defect == "HINT_TRUSTED":
+            yield Step(f"attempt {a} finds a failed compare", self.change(s, a, phase="refuting"))
+        yield Step(f"attempt {a} cannot confirm the hint", self.restart(s, a, True))
+
+    def refute(self, s: World, a: int) -> Step:
+        """Applies a refuted Decide. It waits for no claim, and is safe in any term."""
+        attempt = s.attempts[a]
+        t, over = attempt.txn, self.change(s, a, phase="over")
+        if self.has_left(s, attempt):
+            return Step(f"the home of attempt {a} has split", self.restart(s, a, True))
+        if s.session[t] and self.defect == "REFUTED_ANSWERS_DUPLICATE":
+            return self.answer_duplicate(over, a)
+        if s.session[t] and self.defect != "REFUTED_IGNORES_SESSION":
+            # Only an ordinary attempt waits for the Finish of the attempt that has committed.
+            return Step(f"the refutation of attempt {a} is a duplicate", self.restart(s, a, True))
+        is_fenced = self.scene.txns[t].is_guarded and s.has_lock_passed
+        outcome = "refused" if is_fenced and self.defect != "REFUTED_IGNORES_GUARD" else "else"
+        label = f"attempt {a} is refuted: {outcome}"
+        if s.ran[t] not in ("", outcome):
+            return Step(label, s, False, "a wrong response")
+        if is_fenced and outcome != "refused":
+            return Step(label, s, False, "the previous holder of a lock ran a branch")
+        if outcome == "else" and t not in s.could_fail:
+            return Step(label, s, False, "a transaction saw a state that never existed")
+        session = (
+            s.session if self.defect == "REFUTED_NOT_REMEMBERED" else put(s.session, t, outcome)
+        )
+        return Step(label, over._replace(ran=put(s.ran, t, outcome), session=session))
+
+    def answer_duplicate(self, s: World, a: int) -> Step:
+        """The retry is answered at once, so the first attempt must have stored its writes."""
+        t = s.attempts[a].txn
+        first = [(k, s.attempts[x]) for k, x in s.claims if s.attempts[x].txn == t]
+        is_behind = any(x.record == "then" and k in self.scene.txns[t].increments for k, x in first)
+        wrong = "a retry is answered before Finish" if is_behind else ""
+        return Step(f"attempt {a} is a duplicate", s, False, wrong)
 
     def prepare(self, s: World, a: int, key: int) -> Step:
         attempt = s.attempts[a]
         vote = self.scene.txns[attempt.txn].vote(key, s.store[key])
         saw_lock = self.defect == "GUARD_CHECKED_AT_PREPARE" and not s.has_lock_passed
         after = self.change(s, a, votes=put(attempt.votes, key, vote), saw_lock=saw_lock)
-        # The search cannot detect starvation, so its cause is checked instead.
-        starves = self.is_write_queued_at(s, key) or self.is_lease_overdue(s, key)
-        wrong = "a later claim delays a queued write or an expiry" if starves else ""
-        return Step(
-            f"attempt {a} prepares {key}: {vote}",
-            after._replace(claims=s.claims | {(key, a)}),
-            False,
-            wrong,
-        )
+        after = after._replace(claims=s.claims | {(key, a)})
+        return Step(f"attempt {a} prepares {key}: {vote}", after)
 
     def has_left(self, s: World, attempt: Attempt) -> bool:
         """Whether the home position has gone to a child, whose leader does not know the attempt."""
@@ -333,11 +342,7 @@ class Commit(Model[World]):
         if is_fenced and self.defect == "GUARD_BEFORE_SESSION" and s.ran[t] not in ("", "refused"):
             return Step(f"attempt {a} fails its guard", s, False, "a wrong response")
         if s.session[t] and self.defect != "DECIDE_IGNORES_SESSION":
-            # The retry is answered at once, so the first attempt must have stored its writes.
-            first = [(k, s.attempts[x]) for k, x in s.claims if s.attempts[x].txn == t]
-            is_behind = any(x.record == "then" and k in txn.increments for k, x in first)
-            wrong = "a retry is answered before Finish" if is_behind else ""
-            return Step(f"attempt {a} is a duplicate", aborting, False, wrong)
+            return self.answer_duplicate(aborting, a)
         outcome = outcome_of([*attempt.votes, txn.vote(txn.home, s.store[txn.home])])
         if is_fenced and not attempt.saw_lock:
             outcome = "else" if self.defect == "GUARD_SELECTS_BRANCH" else "refused"
@@ -381,9 +386,7 @@ class Commit(Model[World]):
             (key, a) in s.claims for key in txn.increments
         )
         wrong = "a follower read would miss an acknowledged write" if is_behind else ""
-        return Step(
-            f"attempt {a} responds", self.change(s, a, phase="over", is_queued=False), False, wrong
-        )
+        return Step(f"attempt {a} responds", self.change(s, a, phase="over"), False, wrong)
 
     def recover(self, s: World, a: int, attempt: Attempt) -> Iterator[Step]:
         """The steps that the current leaders of home and parts take."""
@@ -428,16 +431,16 @@ class Commit(Model[World]):
     def single_keys(self, s: World) -> Iterator[Step]:
         if s.written < len(self.scene.writes):
             key, value = self.scene.writes[s.written]
-            if not self.holders(s, key, True) or self.defect == "WRITE_IGNORES_CLAIM":
+            if not self.is_claimed(s, key, True) or self.defect == "WRITE_IGNORES_CLAIM":
                 after = self.refer(self.write(s, key, value), put(s.reference, key, value))
-                after = after._replace(written=s.written + 1, is_write_queued=False)
+                after = after._replace(written=s.written + 1)
                 yield Step(f"key {key} becomes {value}", after)
-            elif self.scene.has_queues:
-                yield Step(f"a write queues at {key}", s._replace(is_write_queued=True))
         key = self.scene.expiring
         if key >= 0 and not s.is_overdue:
             yield Step(f"the time of key {key} is up", s._replace(is_overdue=True))
-        elif key >= 0 and (not self.holders(s, key, False) or self.defect == "CLAIMED_KEY_EXPIRES"):
+        elif key >= 0 and (
+            not self.is_claimed(s, key, False) or self.defect == "CLAIMED_KEY_EXPIRES"
+        ):
             yield Step(f"key {key} is seen to have expired", self.remove(s, key))
         if self.scene.splits:
             for key in sorted(set(range(len(s.store))) - s.split_off):
@@ -453,7 +456,7 @@ class Commit(Model[World]):
 
     def expire_lease(self, s: World, key: int) -> Iterator[Step]:
         """The lock passes when the lease is removed, which can be later than its last claim."""
-        is_claimed = bool(self.holders(s, key, True))
+        is_claimed = self.is_claimed(s, key, True)
         passed = s._replace(has_lock_passed=True)
         if not s.is_overdue:
             yield Step(
@@ -496,7 +499,7 @@ class Commit(Model[World]):
             yield Step(f"the read returns {after.store[1]}", after, False, wrong)
 
     def may_read(self, s: World, key: int) -> bool:
-        return not self.holders(s, key, False) or self.defect == "READ_IGNORES_CLAIM"
+        return not self.is_claimed(s, key, False) or self.defect == "READ_IGNORES_CLAIM"
 
     def read_atomically(self, s: World, read: Read) -> Iterator[Step]:
         """The first round ignores claims; the second waits for them and compares revisions."""
@@ -559,6 +562,7 @@ TRANSFER = Txn(home=0, compares=((1, 1),), increments=(0, 1))
 GUARDED = Txn(home=0, compares=((1, 1),), increments=(0,))
 SKEW = (GUARDED, Txn(home=1, compares=((0, 1),), increments=(1,)))
 FENCED = Txn(home=0, compares=(), increments=(1,), is_guarded=True)
+CHECKED = Txn(home=0, compares=((0, 1),), increments=(0, 1))
 FLICKER = ((0, 1), (1, 2), (1, 1), (0, MISSING))
 SCENES = {
     "retry": Scene((1, 1), (Txn(0, (), (0, 1)),), attempts=2, can_fail=True, writes=((1, TEXT),)),
@@ -576,15 +580,20 @@ SCENES = {
     "scan": Scene((1, 1, 1), (TRANSFER,), can_fail=True, writes=((2, 5),), has_scan=True),
     "splits": Scene((1, 1), (TRANSFER,), attempts=2, can_fail=True, splits=True),
     "refusal": Scene((1, 1, TEXT), (Txn(0, (), (0, 1, 2)),), can_fail=True),
-    "coordinator's queue": Scene((1, 1), (*SKEW, TRANSFER), has_queues=True),
-    "queued write": Scene((1, 1), (GUARDED, TRANSFER), writes=((1, 5),), has_queues=True),
-    "lost age": Scene((1, 1), SKEW, attempts=2, moves_leader=True),
+    "new term": Scene((1, 1), SKEW, attempts=2, moves_leader=True),
     "wide read, TTL": Scene((1, 1), (GUARDED, TRANSFER), expiring=1, has_wide_read=True),
     "atomic read, TTL": Scene((1, 1), (TRANSFER,), expiring=1, has_atomic_read=True),
     "lease": Scene((1, 1), (GUARDED, Txn(1, ((1, 1),), (0,))), leased=1),
     "lease, faults": Scene((1, 1), (TRANSFER,), can_fail=True, leased=1),
     "guard": Scene((1, 1), (FENCED,), attempts=2, can_fail=True, writes=((1, 5),)),
     "guard, splits": Scene((1, 1), (FENCED, TRANSFER), can_fail=True, splits=True),
+    "hint, two copies": Scene((5, 1), (CHECKED,), attempts=2, writes=((0, 1),), has_hints=True),
+    "hint, faults": Scene((1, 1), (TRANSFER,), attempts=2, can_fail=True, has_hints=True),
+    "hint, write skew": Scene((1, 1), SKEW, has_hints=True, splits=True),
+    "hint, TTL": Scene((1, 1), (GUARDED, TRANSFER), expiring=1, has_hints=True),
+    "hint, guard": Scene(
+        (1, 1), (TRANSFER._replace(is_guarded=True),), attempts=2, has_hints=True, writes=((1, 5),)
+    ),
 }
 
 DEFECTS = {
@@ -592,7 +601,7 @@ DEFECTS = {
     "REFUSAL_NOT_DECIDED": "retry",
     "DECIDE_IN_LATER_TERM": "three ranges",
     "ABORT_WHILE_RUNNING": "three ranges",
-    "ABORT_AFTER_UNKNOWN": "three ranges",
+    "ABORT_AFTER_PROPOSAL": "three ranges",
     "FORGOTTEN_EARLY": "three ranges",
     "PREPARE_RESENT": "three ranges",
     "NO_RESOLVER": "three ranges",
@@ -600,7 +609,6 @@ DEFECTS = {
     "WRITE_IGNORES_CLAIM": "three ranges",
     "READ_IGNORES_CLAIM": "three ranges",
     "COMPARE_UNCLAIMED": "write skew",
-    "YOUNGER_WAITS": "write skew",
     "TTL_CLAIM_SHARED": "TTL",
     "CLAIMED_KEY_EXPIRES": "TTL",
     "READ_CHECKS_ONE_RANGE": "atomic read",
@@ -611,17 +619,19 @@ DEFECTS = {
     "RESOLVED_BY_PARENT": "splits",
     "REFUSAL_NOT_REMEMBERED": "retry",
     "MISSING_DECISION_COMMITS": "refusal",
-    "QUEUED_WITH_CLAIMS": "coordinator's queue",
-    "PREPARE_OVERTAKES": "queued write",
     "FIRST_CLAIM_IGNORED": "atomic read",
     "OVERDUE_CLAIM_IGNORED": "wide read, TTL",
     "CLAIMED_LEASE_ENDS": "lease",
-    "OVERDUE_LEASE_CLAIMED": "lease",
     "CLAIMED_LEASE_LOSES_LOCK": "lease",
     "LOCK_PASSES_AFTER_CLAIM": "lease",
     "GUARD_CHECKED_AT_PREPARE": "guard",
     "GUARD_BEFORE_SESSION": "guard",
     "GUARD_SELECTS_BRANCH": "guard",
+    "HINT_TRUSTED": "hint, two copies",
+    "REFUTED_IGNORES_SESSION": "hint, two copies",
+    "REFUTED_NOT_REMEMBERED": "hint, two copies",
+    "REFUTED_ANSWERS_DUPLICATE": "hint, two copies",
+    "REFUTED_IGNORES_GUARD": "hint, guard",
 }
 
 
