@@ -46,7 +46,7 @@ const ROUNDS_MAX: usize = 4;
 /// Checks the behaviours of `scene` for every SDK whose language is installed.
 ///
 /// # Panics
-/// If an SDK lacks a behaviour; the message names both.
+/// If an SDK lacks a behaviour; the message names both, and has the error.
 pub fn check(scene: Scene) {
     let text = env::var(BEHAVIOUR_VARIABLE).unwrap_or_default();
     let selected = LIST.iter().filter(|behaviour| behaviour.name.contains(&text));
@@ -80,7 +80,7 @@ fn selected_sdks() -> Result<Vec<Sdk>> {
     Ok(sdks)
 }
 
-/// Runs all cases, and then again those that were late. Returns the names of those that failed.
+/// Runs all cases, and then again those that were late. Returns the errors of those that failed.
 async fn run(
     scene: Scene,
     cluster: &mut Cluster,
@@ -110,7 +110,7 @@ async fn run(
                 }
                 Err(error) => {
                     eprintln!("FAILED {name}: {error:#}");
-                    failures.push(name);
+                    failures.push(format!("{name}: {error:#}"));
                 }
             }
         }

@@ -245,7 +245,8 @@ impl Router {
     /// Calls the service in the request's path.
     fn route(&mut self, request: Request<Incoming>) -> ResponseFuture {
         let Self { port, ends, kv, .. } = self;
-        if let Some(refusal) = crate::addressed::refusal(&port.gateway, request.headers()) {
+        let path = request.uri().path();
+        if let Some(refusal) = crate::addressed::refusal(&port.gateway, path, request.headers()) {
             return Box::pin(ready(Ok(refusal.into_http())));
         }
         if let Some(refusal) = refusal_of_tenant(&port.gateway, ends, request.uri().path()) {

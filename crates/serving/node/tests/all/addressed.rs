@@ -39,3 +39,17 @@ async fn a_request_for_another_cluster_is_refused_and_changes_nothing() {
     assert!(kv.get(get()).await.unwrap().into_inner().found);
     running.stop().await;
 }
+
+// The node could bootstrap another cluster while such a request waits for its range.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_without_a_cluster_refuses_data_requests_for_any_cluster_before_reading_them() {
+    let running = Running::empty().await;
+    let named = ClusterId(7).to_string();
+    let mut kv = KvClient::new(running.channel().await);
+    // A stream without a message is otherwise accepted, and served once there is a cluster.
+    let refusal = kv.watch(naming(&named, futures_util::stream::pending())).await.unwrap_err();
+    assert_eq!(holdfast_wire::error_info(&refusal).unwrap().code(), ErrorCode::NotReady);
+    let mut cluster = ClusterClient::new(running.channel().await);
+    cluster.status(naming(&named, v1::StatusRequest::default())).await.unwrap();
+    running.stop().await;
+}
