@@ -416,8 +416,28 @@ table! {
             "A session that has ended at the home stays open at the written keys.";
         ANSWER_BEFORE_FINISH = "answer-before-finish":
             "A transaction is acknowledged before all of its parts have finished.";
-        YOUNGER_WAITS = "younger-waits":
-            "An attempt waits for the claims of an older one.";
+        NO_WOUND = "no-wound":
+            "A request waits for the claims of a younger attempt without aborting it.";
+        LOSER_TAKES_TURN = "loser-takes-turn":
+            "A transaction whose compares have failed still waits for its turn and takes claims.";
+        PREPARE_GIVES_WAY = "prepare-gives-way":
+            "An attempt aborts if any read or write is queued for its keys, whatever its age.";
+        OUTAGE_FORGOTTEN = "outage-forgotten":
+            "A transaction is prepared although one of its ranges is known to be unavailable.";
+        REFUTED_UNRECORDED = "refuted-unrecorded":
+            "A failed compare is reported without asking the session whether the request has run.";
+        REMOTE_KEYS_FORGOTTEN = "remote-keys-forgotten":
+            "A lease ends without deleting its keys in other ranges.";
+        UNBOUND_BLINDLY = "unbound-blindly":
+            "The end of a lease deletes a key of another range that has left the lease.";
+        UNBOUND_WHILE_LIVE = "unbound-while-live":
+            "A sweep deletes keys without checking that their lease has ended.";
+        PRUNED_UNCOMPARED = "pruned-uncompared":
+            "A stale attachment is dropped without checking that its key still has another lease.";
+        NO_REPAIR = "no-repair":
+            "After a restore or a recovery, keys are not checked against leases of other ranges.";
+        INTERVAL_UNCLAIMED = "interval-unclaimed":
+            "An interval that a part only compares is not claimed.";
         SPLIT_WHILE_PREPARED = "split-while-prepared":
             "A range splits while it stores a part.";
         RESOLVED_BY_PARENT = "resolved-by-parent":

@@ -151,8 +151,18 @@ table! {
         "A cut waited until decided transactions had finished.";
     SNAPSHOT_READ_CONFIRMED = "snapshot read confirmed":
         "All ranges confirmed in the second round that the keys of a read had not changed.";
+    TXN_REFUTED = "transaction refuted":
+        "An atomic read found that the compares of a transaction fail, so it took no claim.";
+    LEASE_SWEPT = "lease swept":
+        "A transaction deleted the keys of an ended lease, which were in several ranges.";
+    LEASES_REPAIRED = "leases repaired":
+        "After a restore or a recovery, a key was attached to its lease again, or deleted.";
+    TXN_WOUNDED = "transaction wounded":
+        "A coordinator was asked to abort an attempt, because an older request waited for it.";
+    SNAPSHOT_READ_CLAIMED = "snapshot read claimed its keys":
+        "A snapshot scan claimed its interval because its keys kept changing.";
     SNAPSHOT_READ_CUT = "snapshot read took a cut":
-        "A snapshot scan read at a cut because its keys kept changing.";
+        "A snapshot scan read at a cut because its keys kept changing, before cluster version 7.";
     JOB_VOID = "job found its engine void":
         "A flush or a compaction came to nothing because its engine was destroyed or replaced.";
 }

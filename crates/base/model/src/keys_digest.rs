@@ -1,5 +1,6 @@
 //! The summary of a set of keys, by which a transaction checks that an interval has not changed.
 
+use std::fmt;
 use std::iter::Sum;
 use std::ops::{Add, Sub};
 
@@ -24,6 +25,19 @@ impl KeysDigest {
     /// Returns the digest of one key, which was last modified at `revision`.
     pub fn of(key: &[u8], revision: Revision) -> Self {
         Self { count: 1, sum: xxh3_64_with_seed(key, revision.0) }
+    }
+
+    /// Parses the text form: the count, a hyphen, and the sum as 16 hexadecimal digits.
+    pub fn parse(text: &str) -> Option<Self> {
+        let (count, sum) = text.split_once('-')?;
+        let digest = Self { count: count.parse().ok()?, sum: u64::from_str_radix(sum, 16).ok()? };
+        digest.to_string().eq_ignore_ascii_case(text).then_some(digest)
+    }
+}
+
+impl fmt::Display for KeysDigest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{:016x}", self.count, self.sum)
     }
 }
 

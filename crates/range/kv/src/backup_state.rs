@@ -24,6 +24,8 @@ use bytes::Bytes;
 use holdfast_model::Revision;
 use prost::Message;
 
+use crate::records::LeaseRecord;
+
 /// A mark that keeps the history from its revision on for a backup. Clients do not see that
 /// history below the compacted revision.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -73,6 +75,13 @@ pub(crate) struct BackupState {
     /// recovery, and cannot be renewed. It is 0 if neither has set it.
     #[prost(uint64, tag = "8")]
     pub stale_below: u64,
+    /// The highest floor for which an import or another range has requested a
+    /// [repair](crate::command::Repair).
+    #[prost(uint64, tag = "9")]
+    pub repair_floor: u64,
+    /// The highest floor for which the range has completed one.
+    #[prost(uint64, tag = "10")]
+    pub repaired_floor: u64,
 }
 
 impl BackupState {
@@ -97,12 +106,17 @@ impl BackupState {
         generation < self.stale_below
     }
 
-    /// Returns the expiry of a lease whose record has the expiry `stored_ms`. The end of a
-    /// suspension restarts the TTLs of all leases in this way, without rewriting their records.
-    pub fn lease_expiry_ms(&self, stored_ms: u64, ttl_ms: u64) -> u64 {
-        match self.resumed_at_ms {
-            0 => stored_ms,
-            resumed_at_ms => stored_ms.max(resumed_at_ms.saturating_add(ttl_ms)),
+    /// Returns the floor of the repair that is due, if any.
+    pub fn repair_due(&self) -> Option<u64> {
+        Some(self.repair_floor.max(self.stale_below)).filter(|floor| *floor > self.repaired_floor)
+    }
+
+    /// Returns the expiry of a lease. The end of a suspension restarts the TTLs of all leases in
+    /// this way, without rewriting their records.
+    pub fn lease_expiry_ms(&self, lease: &LeaseRecord) -> u64 {
+        if self.resumed_at_ms == 0 || lease.has_ended {
+            return lease.expires_at_ms;
         }
+        lease.expires_at_ms.max(self.resumed_at_ms.saturating_add(lease.ttl_ms))
     }
 }

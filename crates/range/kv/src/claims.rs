@@ -22,7 +22,7 @@ use holdfast_env::defect;
 use prost::Message;
 
 use crate::Entry;
-use crate::command::{Compare, Operation, Txn, TxnOperation};
+use crate::command::{LeaseAction, Operation, Txn, TxnOperation};
 
 /// The claims of one operation.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -52,6 +52,9 @@ pub(crate) struct KeyClaim {
     /// times, in range time (the replicated clock).
     #[prost(uint64, tag = "4")]
     pub due_ms: u64,
+    /// Whether it is the claim of a snapshot; see `apply/snapshot_claims.rs`.
+    #[prost(bool, tag = "5")]
+    pub is_snapshot: bool,
 }
 
 impl Claims {
@@ -60,6 +63,13 @@ impl Claims {
     pub fn of(operation: &Operation) -> Self {
         let mut claims = Self::default();
         claims.add(operation);
+        claims
+    }
+
+    /// Returns the claims of a transaction or a share.
+    pub fn of_txn(txn: &Txn) -> Self {
+        let mut claims = Self::default();
+        claims.add_txn(txn);
         claims
     }
 
@@ -106,9 +116,20 @@ impl Claims {
             Operation::Decide(decide) => self.add_txn(&decide.share.txn),
             Operation::LeaseGrant(grant) => self.add_lease(grant.id, true),
             Operation::LeaseRevoke(revoke) => self.add_lease(revoke.id, true),
+            Operation::EndSweep(sweep) => self.add_lease(sweep.lease, true),
             // A lock counts toward the limit of its lease.
             Operation::LockAcquire(acquire) => self.add_lease(acquire.lease, false),
             _ => {}
+        }
+    }
+
+    /// Adds exclusive claims on everything that `other` claims.
+    pub fn add_exclusively(&mut self, other: &Self) {
+        other.keys.iter().for_each(|claim| self.add_key(&claim.start, true));
+        other.leases.keys().for_each(|id| self.add_lease(*id, true));
+        for KeyClaim { start, end, .. } in &other.intervals {
+            self.intervals.retain(|own| (&own.start, &own.end) != (start, end));
+            self.add_interval(start, end, true);
         }
     }
 
@@ -121,9 +142,13 @@ impl Claims {
 
     /// Adds the claims of a transaction that is being prepared.
     pub(crate) fn add_part(&mut self, txn: &Txn) {
-        // `defect!` is true only if a test enables a seeded bug, in which keys that are only
-        // compared are not claimed.
-        if defect!(COMPARE_UNCLAIMED) { self.add_steps(txn) } else { self.add_txn(txn) }
+        // `defect!` is true only if a test enables a seeded bug, in which keys or intervals that
+        // are only compared are not claimed.
+        if defect!(COMPARE_UNCLAIMED) || defect!(INTERVAL_UNCLAIMED) && txn.compares_digest() {
+            self.add_steps(txn)
+        } else {
+            self.add_txn(txn)
+        }
     }
 
     /// Whether the TTL of a preserved key has passed at range time `clock_ms`.
@@ -131,20 +156,25 @@ impl Claims {
         self.keys.iter().chain(&self.intervals).any(|claim| (1..=clock_ms).contains(&claim.due_ms))
     }
 
+    /// Returns the claims of a snapshot.
+    pub(crate) fn of_snapshot(&self) -> impl Iterator<Item = &KeyClaim> {
+        self.intervals.iter().filter(|claim| claim.is_snapshot)
+    }
+
     /// Whether `key` is kept from expiring.
     pub(crate) fn preserves(&self, key: &Bytes) -> bool {
-        let around = self.intervals.iter().filter(|it| it.start <= key && it.ends_after(key));
+        let around = self.intervals.iter().filter(|it| it.contains(key));
         around.chain(self.key(key)).any(|claim| claim.due_ms != 0)
     }
 
     fn add_txn(&mut self, txn: &Txn) {
         // A compare that requires the client to hold a lock of the lock API needs no claim, because
         // it is checked in the log entry that commits the transaction.
-        for Compare { key, end, .. } in txn.compares.iter().filter(|one| !one.is_lock_guard()) {
-            if end.is_empty() {
-                self.add_key(key, false)
+        for compare in txn.compares.iter().filter(|one| !one.is_lock_guard()) {
+            if compare.is_of_interval() {
+                self.add_interval(&compare.key, &compare.end, false)
             } else {
-                self.add_interval(key, end, false)
+                self.add_key(&compare.key, false)
             }
         }
         self.add_steps(txn);
@@ -157,8 +187,18 @@ impl Claims {
                 TxnOperation::Range(read) => self.add_interval(&read.start, &read.end, false),
                 TxnOperation::Put(put) => {
                     self.add_key(&put.key, true);
-                    self.add_lease(put.lease, false);
+                    self.add_lease(if put.has_remote_lease { 0 } else { put.lease }, false);
                 }
+                TxnOperation::Lease(step) => match step.action() {
+                    LeaseAction::Unbind => self.add_key(&step.key, true),
+                    // Attachments are added concurrently, and may exceed the limit by a few.
+                    LeaseAction::Attach | LeaseAction::Reattach => {
+                        self.add_lease(step.lease, false)
+                    }
+                    LeaseAction::Detach | LeaseAction::RequireEnded => {
+                        self.add_lease(step.lease, true);
+                    }
+                },
                 TxnOperation::Delete(delete) => self.add_key(&delete.key, true),
                 TxnOperation::Increment(increment) => self.add_key(&increment.key, true),
                 TxnOperation::DeleteRange(all) => self.add_interval(&all.start, &all.end, true),
@@ -207,6 +247,11 @@ impl KeyClaim {
 
     fn excludes(&self, other: &Self) -> bool {
         self.is_exclusive || other.is_exclusive
+    }
+
+    /// Whether `key` is in the interval.
+    pub fn contains(&self, key: &Bytes) -> bool {
+        self.start <= key && self.ends_after(key)
     }
 
     /// Whether `key` is below the end of the interval.

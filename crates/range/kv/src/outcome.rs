@@ -546,7 +546,7 @@ pub enum Refusal {
     Claimed {
         /// The ID of the oldest such attempt; 0 if an overdue lease has to end first.
         by: u64,
-        /// Whether the item's own attempt must be aborted, since waiting could cause a deadlock.
+        /// Whether the item's own attempt must be aborted, since there is no part to wait for.
         /// Otherwise, propose the item again when that part has finished.
         must_abort: bool,
     },

@@ -21,8 +21,9 @@ use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
 use holdfast_model::{LeaseId, Revision, Span};
 
 use crate::command::{
-    Command, Condition, EtcdKeys, EtcdOperation, EtcdStep, EtcdTxn, Finish, Import, Item,
-    Operation, SessionTag, Txn, TxnOperation, TxnStep,
+    Command, Condition, EndSweep, EtcdKeys, EtcdOperation, EtcdStep, EtcdTxn, Finish, Import, Item,
+    LeaseAction, LeaseRevoke, Operation, REMOTE_LEASES_APPLY_VERSION, SessionTag, Txn,
+    TxnOperation, TxnStep,
 };
 use crate::decode::{DecodedEntry, EntryBody};
 use crate::empty_interval::EmptyInterval;
@@ -392,9 +393,10 @@ impl<'a> Prefetcher<'a> {
             Operation::Finish(finish) => self.finish(finish, parts, clock_ms),
             Operation::Etcd(txn) => self.outermost_etcd(txn),
             Operation::LeaseGrant(grant) => self.lease_of(grant.id),
-            Operation::LeaseRevoke(revoke) => {
-                self.lease_of(revoke.id)?;
-                self.need(Need::Attached(LeaseId(revoke.id)))
+            &Operation::LeaseRevoke(LeaseRevoke { id })
+            | &Operation::EndSweep(EndSweep { lease: id }) => {
+                self.lease_of(id)?;
+                self.need(Need::Attached(LeaseId(id)))
             }
             Operation::Renew(renew) => renew.leases.iter().try_for_each(|id| self.lease_of(*id)),
             Operation::LockAcquire(acquire) => {
@@ -424,9 +426,11 @@ impl<'a> Prefetcher<'a> {
                 self.cost.reads_values |= self.responds;
                 Ok(())
             }
-            // It scans all attachments of leases when it allows splits.
+            // It scans all attachments of leases when it allows splits or raises the version.
             Operation::Configure(configure) => {
-                self.cost.reads_values |= configure.may_split && !self.scope.may_split;
+                self.cost.reads_values |= configure.may_split
+                    && (!self.scope.may_split
+                        || configure.apply_version == REMOTE_LEASES_APPLY_VERSION);
                 Ok(())
             }
             // All other operations need only records in memory: sessions, and the few about
@@ -469,7 +473,7 @@ impl<'a> Prefetcher<'a> {
             self.lease_of(grant.holder)?;
         }
         for compare in &txn.compares {
-            match compare.end.is_empty() {
+            match !compare.is_of_interval() {
                 _ if compare.is_lock_guard() => self.need(Need::Lock(compare.key.clone()))?,
                 true => self.version(&compare.key, true)?,
                 false => self.interval(&self.known_empty.scan_start(&compare.key), &compare.end)?,
@@ -487,6 +491,11 @@ impl<'a> Prefetcher<'a> {
             }
             Some(TxnOperation::Delete(delete)) => self.version(&delete.key, delete.return_previous),
             Some(TxnOperation::Increment(add)) => self.version(&add.key, true),
+            // It reads the beginning of the expiry index.
+            Some(TxnOperation::Range(range)) if range.is_snapshot => {
+                self.cost.reads_values = true;
+                Ok(())
+            }
             Some(TxnOperation::Range(range)) => {
                 self.interval(&self.known_empty.scan_start(&range.start), &range.end)
             }
@@ -494,6 +503,15 @@ impl<'a> Prefetcher<'a> {
                 self.interval(&self.known_empty.scan_start(&delete.start), &delete.end)
             }
             Some(TxnOperation::Txn(txn)) => self.txn(txn),
+            Some(TxnOperation::Lease(step)) => {
+                self.cost.keys += 1;
+                if step.action() == LeaseAction::Unbind {
+                    return self.version(&step.key, false);
+                }
+                // Apply looks up the attachment itself.
+                self.cost.reads_values = true;
+                self.lease_of(step.lease)
+            }
             None => Ok(()),
         }
     }

@@ -78,6 +78,8 @@ pub(crate) const RUNS: Bytes = Bytes::from_static(b"runs");
 pub(crate) const PART: &[u8] = b"part/";
 /// `meta`: the prefix of the commit decisions of transactions.
 pub(crate) const DECISION: &[u8] = b"decision/";
+/// The prefix of the keys that list the leases which need a sweep. The value is the lease's ID.
+pub(crate) const SWEEP: &[u8] = b"sweep/";
 /// `meta`: alarms of an etcd keyspace.
 pub(crate) const ALARMS: Bytes = Bytes::from_static(b"etcd/alarms");
 /// `meta`: the authentication state of an etcd keyspace, without its users and roles.
@@ -353,7 +355,7 @@ impl AuthRoleRecord {
     }
 }
 
-/// The key of a [`PART`] or a [`DECISION`].
+/// The key of a [`PART`] or a [`DECISION`], or with the ID of a lease, of a [`SWEEP`].
 pub(crate) fn attempt_key(prefix: &[u8], attempt: u64) -> Bytes {
     [prefix, &attempt.to_be_bytes()].concat().into()
 }
@@ -403,6 +405,13 @@ pub(crate) struct LeaseRecord {
     /// The range's generation of leases when it was granted or confirmed; 0 if it was imported.
     #[prost(uint64, tag = "6")]
     pub generation: u64,
+    /// Whether it has expired or was revoked, and remains until its keys in other ranges are
+    /// deleted. It is not in the expiry index then.
+    #[prost(bool, tag = "7")]
+    pub has_ended: bool,
+    /// The number of attachments that remained after its last sweep.
+    #[prost(uint64, tag = "8")]
+    pub swept: u64,
 }
 
 /// A lock with its queue. Exists only while the lock is held.

@@ -1,7 +1,7 @@
 //! Tracks the leases and transactions that a split of a range (one shard) could break.
 //!
-//! A key or lock that is attached to a lease must stay in the same range as the lease. But each has
-//! its own *position*, a 64-bit hash, and a split halves the range's *span* of positions. A lease
+//! A lock that is attached to a lease must stay in the same range as the lease. So must a key, until
+//! the range has apply version 5. But each has its own *position*, a 64-bit hash, and a split halves the range's *span* of positions. A lease
 //! ID stores only the upper 32 bits of its position, and no split divides positions that agree in
 //! those bits. All other positions are *separable*: some split could put them into different
 //! ranges.

@@ -14,25 +14,23 @@
 //! 3. `Finish`: range 2 runs the chosen branch, and deletes the part.
 //! 4. `Forget`: range 1 deletes the decision.
 //!
-//! Another attempt that needs `bob` meanwhile waits if it is older, and otherwise aborts. This
-//! *wait-die* rule prevents deadlocks.
+//! Any other command that needs `bob` meanwhile is refused, and its leader proposes it again later.
 //!
 //! All parts and decisions are kept in memory, and written through to the engine's `meta` column
 //! family. Times are in *range time*, the replicated clock that log entries carry.
 //!
 //! Invariant: the claims of two stored parts do not conflict.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use holdfast_env::defect;
 use holdfast_lsm::{Engine, Family, ReadPoint};
 use holdfast_model::{LeaseId, Revision};
 use prost::Message;
 
-use crate::command::{Attempt, Operation, PARTS_BYTES_MAX, PARTS_MAX, RangeReadPoint, TxnShare};
-use crate::records::{DECISION, PART, RevisionSample, attempt_key, decode_record};
+use crate::command::{Attempt, PARTS_BYTES_MAX, PARTS_MAX, RangeReadPoint, TxnShare};
+use crate::records::{DECISION, PART, RevisionSample, SWEEP, attempt_key, decode_record};
 use crate::{Claims, Refusal, Result};
 
 /// Range time for which automatic compaction keeps the revision on which a share ran. The
@@ -92,6 +90,8 @@ pub struct PreparedParts {
 pub(crate) struct Transactions {
     pub parts: Arc<PreparedParts>,
     pub decisions: Arc<BTreeMap<u64, Arc<Decision>>>,
+    /// The leases whose keys in other ranges have to be examined; see `apply/remote_leases.rs`.
+    pub sweeps: Arc<BTreeSet<LeaseId>>,
     /// The revisions on which shares have recently run, ascending. They are only a hint for the
     /// leader, and are not replicated.
     read_revisions: Vec<RevisionSample>,
@@ -128,21 +128,10 @@ impl PreparedParts {
         self.iter().filter(|part| claims.conflicts(&part.claims))
     }
 
-    /// Returns [`Refusal::Claimed`] if the [claims](Claims::of) of `operation` are not free.
-    pub fn refusal(&self, operation: &Operation) -> Option<Refusal> {
-        self.refusal_of(&Claims::of(operation), operation.attempt())
-    }
-
-    /// Like [`PreparedParts::refusal`], for the claims of the attempt `own`, or of an operation
-    /// without one.
-    pub(crate) fn refusal_of(&self, claims: &Claims, own: Option<Attempt>) -> Option<Refusal> {
+    /// Returns [`Refusal::Claimed`] if `claims` are not free.
+    pub fn refusal(&self, claims: &Claims) -> Option<Refusal> {
         let oldest = self.conflicting(claims).map(|part| part.attempt).min()?;
-        // `defect!` is true only if a test enables a seeded bug, in which a younger attempt waits
-        // for an older one.
-        let must_abort = own.is_some_and(|own| oldest <= own) && !defect!(YOUNGER_WAITS);
-        // Seeded bug: an ordinary write ignores claims.
-        let is_ignored = own.is_none() && defect!(WRITE_IGNORES_CLAIM);
-        (!is_ignored).then_some(Refusal::Claimed { by: oldest.id, must_abort })
+        Some(Refusal::Claimed { by: oldest.id, must_abort: false })
     }
 
     /// Whether a part keeps a key alive whose TTL has passed at range time `clock_ms`.
@@ -150,10 +139,10 @@ impl PreparedParts {
         self.iter().any(|part| part.claims.is_overdue(clock_ms))
     }
 
-    /// Whether a part has claimed a lease, which keeps it from ending.
-    pub(crate) fn preserve_lease(&self, id: LeaseId) -> bool {
-        // Seeded bug: a claimed lease expires anyway.
-        self.iter().any(|it| it.claims.leases.contains_key(&id.0)) && !defect!(CLAIMED_LEASE_ENDS)
+    /// Whether a snapshot may keep `Expire` from removing keys at range time `clock_ms`.
+    pub fn delay_expiry(&self, clock_ms: u64) -> bool {
+        let mut claims = self.iter().flat_map(|part| part.claims.of_snapshot());
+        claims.any(|claim| (1..=clock_ms).contains(&claim.due_ms))
     }
 
     pub(crate) fn has_capacity_for(&self, part: &PreparedPart) -> bool {
@@ -194,7 +183,12 @@ impl Transactions {
             let decision: Decision = decode_record("meta", found?.1.value)?;
             decisions.insert(decision.attempt, Arc::new(decision));
         }
+        let mut sweeps = BTreeSet::new();
+        for found in records(SWEEP)? {
+            sweeps.insert(LeaseId(decode_record("meta", found?.1.value)?));
+        }
         Ok(Self {
+            sweeps: Arc::new(sweeps),
             parts: Arc::new(parts),
             decisions: Arc::new(decisions),
             read_revisions: Vec::new(),

@@ -195,6 +195,10 @@ async fn expire_once(inner: &ReplicaState) -> bool {
         Ok(committed) => {
             inner.progress.refresh_due(&inner.reader);
             inner.leadership.mark_ready_for_reads(term);
+            if inner.reader.parts().delay_expiry(committed.point.clock_ms) {
+                // The keys that a snapshot has claimed are still due.
+                sleep(REFUSED_PAUSE).await;
+            }
             return matches!(committed.outcomes.first(), Some(Outcome::Expired { more: true, .. }));
         }
         Err(error) => {

@@ -80,7 +80,7 @@ mod unapplied;
 
 pub use admission::{Admission, Permit};
 pub use append_batcher::AppendBatcher;
-pub use contention::{AuthRecheck, ClaimWait, ClaimWaitResult, DecisionHold};
+pub use contention::{AuthRecheck, ClaimWait, ClaimWaitResult, DecisionHold, Reservation};
 pub use deps::{ApplyPools, BULK_THREADS, BadSectorHook, Deps, FatalHook};
 pub use error::{Error, ProposeError, ReadError, Result};
 pub use force::{ForcedRecovery, highest_term};

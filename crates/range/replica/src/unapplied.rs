@@ -65,6 +65,8 @@ pub(crate) fn shortest_lifetime_ms(command: &Command) -> Option<u64> {
         | Operation::Prepare(_)
         | Operation::Resolve(_)
         | Operation::Forget(_)
+        | Operation::EndSweep(_)
+        | Operation::Repair(_)
         | Operation::Replay(_)
         | Operation::Noop(()) => None,
     };

@@ -164,10 +164,18 @@ impl Service {
         call: &CallContext,
         request: v1::PutRequest,
     ) -> Result<v1::PutResponse, ApiError> {
-        let v1::PutRequest { key, value, ttl_ms, lease_id, return_previous, keep_expiry, .. } =
-            request;
+        let v1::PutRequest { key, value, lease_id, return_previous, keep_expiry, .. } = request;
+        let v1::PutRequest { ttl_ms, initial_ttl_ms, .. } = request;
         // As a step of a transaction, so that both have the same checks.
-        let put = v1::TxnPut { key, value, ttl_ms, lease_id, return_previous, keep_expiry };
+        let put = v1::TxnPut {
+            key,
+            value,
+            ttl_ms,
+            lease_id,
+            return_previous,
+            keep_expiry,
+            initial_ttl_ms,
+        };
         let (guard, condition) = messages::guarded(request.condition)?;
         let put: Put = messages::txn_put(put, condition)?;
         let session = messages::session(request.session)?;
@@ -261,7 +269,8 @@ impl Service {
         request: v1::IncrementRequest,
     ) -> Result<v1::IncrementResponse, ApiError> {
         let v1::IncrementRequest { keyspace, key, delta, ttl_ms, session, .. } = request;
-        let operation = Increment { key, delta, ttl_ms: messages::ttl(ttl_ms)? }.into();
+        let (ttl_ms, is_initial_ttl) = messages::either_ttl(ttl_ms, request.initial_ttl_ms)?;
+        let operation = Increment { key, delta, ttl_ms, is_initial_ttl }.into();
         let session = messages::session(session)?;
         let answer = self.gateway.write(call, Write { keyspace, operation, session }).await?;
         let header = Some(convert::header(&answer.header));
@@ -330,12 +339,15 @@ fn batch_write_item(item: v1::BatchWriteItem) -> Result<BatchWriteItem, ApiError
         Some(ItemOperation::Delete(v1::TxnDelete { key, return_previous })) => {
             Delete { key, return_previous, condition }.into()
         }
-        Some(ItemOperation::Increment(_)) if condition.is_some() => {
+        Some(ItemOperation::Increment(_) | ItemOperation::ExpiringIncrement(_))
+            if condition.is_some() =>
+        {
             return Err(ApiError::Invalid("an increment cannot have a condition".into()));
         }
         Some(ItemOperation::Increment(v1::TxnIncrement { key, delta })) => {
-            Increment { key, delta, ttl_ms: 0 }.into()
+            Increment { key, delta, ..Increment::default() }.into()
         }
+        Some(ItemOperation::ExpiringIncrement(step)) => messages::expiring_increment(step)?.into(),
         None => return Err(ApiError::Invalid("batch item has no operation".into())),
     };
     Ok(BatchWriteItem { operation, seq: item.seq })

@@ -16,7 +16,7 @@ use holdfast_kv::command::{
     Compare, CompareTarget, Comparison, Condition, Delete, DeleteRange, Get, Increment, Put,
     RangeRead, Txn, TxnOperation, TxnStep,
 };
-use holdfast_model::{ClientId, RangeId, Revision, limits as ceiling};
+use holdfast_model::{ClientId, KeysDigest, RangeId, Revision, limits as ceiling};
 use holdfast_wire::v1;
 
 /// Maximum number of keys of a range read in a transaction that sets no limit.
@@ -86,7 +86,7 @@ pub(super) fn condition(message: Option<v1::Condition>) -> Result<Option<Conditi
 }
 
 /// Converts a TTL for the state machine, where 0 means none. An explicit 0 is an error.
-pub(super) fn ttl(ttl_ms: Option<u64>) -> Result<u64, ApiError> {
+fn ttl(ttl_ms: Option<u64>) -> Result<u64, ApiError> {
     match ttl_ms {
         None => Ok(0),
         Some(ttl_ms) => limits::ttl(ttl_ms).map(|()| ttl_ms),
@@ -94,15 +94,32 @@ pub(super) fn ttl(ttl_ms: Option<u64>) -> Result<u64, ApiError> {
 }
 
 pub(super) fn txn_put(put: v1::TxnPut, condition: Option<Condition>) -> Result<Put, ApiError> {
-    let v1::TxnPut { key, value, ttl_ms, lease_id, return_previous, keep_expiry } = put;
+    let v1::TxnPut { key, value, lease_id, return_previous, keep_expiry, .. } = put;
     // With `keep_expiry`, clients send a TTL of 0, so that earlier releases, which do not know that
     // field, reject the put.
-    let ttl_ms = ttl_ms.filter(|ttl_ms| !keep_expiry || *ttl_ms != 0);
-    if ttl_ms.is_some() && lease_id != 0 {
-        return Err(ApiError::Invalid("cannot combine ttl_ms with lease_id".into()));
+    let ttl_ms = put.ttl_ms.filter(|ttl_ms| !keep_expiry || *ttl_ms != 0);
+    let (ttl_ms, is_initial_ttl) = either_ttl(ttl_ms, put.initial_ttl_ms)?;
+    if ttl_ms != 0 && lease_id != 0 {
+        let field = if is_initial_ttl { "initial_ttl_ms" } else { "ttl_ms" };
+        return Err(ApiError::Invalid(format!("cannot combine {field} with lease_id")));
     }
-    let put = Put { key, value, ttl_ms: ttl(ttl_ms)?, lease: lease_id, ..Put::default() };
+    let put = Put { key, value, ttl_ms, is_initial_ttl, lease: lease_id, ..Put::default() };
     Ok(Put { return_previous, keeps_expiry: keep_expiry, condition, ..put })
+}
+
+/// Converts the two TTL fields of a write. Returns the TTL, and whether it is an initial one.
+pub(super) fn either_ttl(ttl_ms: Option<u64>, initial_ms: u64) -> Result<(u64, bool), ApiError> {
+    match (ttl_ms, initial_ms) {
+        (_, 0) => Ok((ttl(ttl_ms)?, false)),
+        // Clients send a TTL of 0, so that earlier releases reject the write.
+        (None | Some(0), _) => Ok((ttl(Some(initial_ms))?, true)),
+        _ => Err(ApiError::Invalid("cannot combine ttl_ms with initial_ttl_ms".into())),
+    }
+}
+
+pub(super) fn expiring_increment(step: v1::TxnExpiringIncrement) -> Result<Increment, ApiError> {
+    let (ttl_ms, is_initial_ttl) = either_ttl(Some(step.ttl_ms), step.initial_ttl_ms)?;
+    Ok(Increment { key: step.key, delta: step.delta, ttl_ms, is_initial_ttl })
 }
 
 pub(super) fn txn(request: v1::TxnRequest) -> Result<Txn, ApiError> {
@@ -146,7 +163,10 @@ fn txn_step(operation: v1::TxnOperation) -> Result<TxnStep, ApiError> {
             TxnOperation::DeleteRange(DeleteRange { start, end, return_previous: false })
         }
         Some(Operation::Increment(v1::TxnIncrement { key, delta })) => {
-            TxnOperation::Increment(Increment { key, delta, ttl_ms: 0 })
+            TxnOperation::Increment(Increment { key, delta, ..Increment::default() })
+        }
+        Some(Operation::ExpiringIncrement(step)) => {
+            TxnOperation::Increment(expiring_increment(step)?)
         }
         None => return Err(ApiError::Invalid("transaction step has no operation".into())),
     };
@@ -182,6 +202,11 @@ fn compare(message: v1::Compare) -> Result<Compare, ApiError> {
             return Err(ApiError::Invalid("a guard cannot have a key or an operator".into()));
         }
         Some(Target::Guard(guard)) => return convert::guard_from(guard),
+        Some(Target::Interval(v1::CompareInterval { end, digest })) => {
+            let v1::KeysDigest { count, sum } = digest.unwrap_or_default();
+            let compare = Compare::of_interval(message.key, end, KeysDigest { count, sum });
+            return Ok(Compare { comparison: comparison?.into(), ..compare });
+        }
         None => return Err(ApiError::Invalid("compare has no target".into())),
     };
     let key = message.key;
@@ -224,9 +249,11 @@ fn txn_result(result: kv::TxnResult) -> v1::TxnResult {
             v1::TxnResult { entries: entries(entry), count, ..Default::default() }
         }
         kv::TxnResult::Range { entries, more } => {
-            let entries: Vec<_> = entries.into_iter().map(convert::entry).collect();
-            let count = entries.len() as u64;
-            v1::TxnResult { entries, count, more, ..Default::default() }
+            let digests = entries.iter().map(|entry| KeysDigest::of(&entry.key, entry.revision));
+            let KeysDigest { count, sum } = digests.sum();
+            let entries = entries.into_iter().map(convert::entry).collect();
+            let digest = Some(v1::KeysDigest { count, sum });
+            v1::TxnResult { entries, count, more, digest, ..Default::default() }
         }
         kv::TxnResult::Put { previous } => {
             v1::TxnResult { entries: entries(previous), count: 1, ..Default::default() }

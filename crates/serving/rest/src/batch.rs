@@ -25,7 +25,7 @@ use crate::idempotency::{FIRST, session};
 use crate::problem::Problem;
 use crate::request::ApiRequest;
 use crate::txn::ahead_of_entries;
-use crate::write::ttl_from;
+use crate::write::either_ttl;
 
 /// A key: as text, or as an object with the field `key_base64`.
 enum GivenKey {
@@ -168,6 +168,7 @@ struct GivenWrite {
     value: Option<String>,
     value_base64: Option<String>,
     ttl: Option<String>,
+    initial_ttl: Option<String>,
     if_revision: Option<u64>,
     #[serde(default)]
     if_absent: bool,
@@ -202,10 +203,13 @@ impl GivenWrite {
             (None, false) => None,
         };
         let value = forms::bytes_of("value", self.value, self.value_base64)?;
+        let (ttl_ms, is_initial_ttl) =
+            either_ttl(self.ttl.as_deref(), self.initial_ttl.as_deref())?;
         Ok(Put {
             key: forms::key(self.key, self.key_base64)?,
             value: value.ok_or_else(|| Problem::invalid("value is required"))?,
-            ttl_ms: self.ttl.as_deref().map_or(Ok(0), ttl_from)?,
+            ttl_ms,
+            is_initial_ttl,
             condition,
             ..Put::default()
         })

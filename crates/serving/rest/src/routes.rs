@@ -64,7 +64,7 @@ pub const ROUTES: [Route; 17] = [
         "PUT",
         "/v1/keys/{key}",
         Endpoint::WriteKey,
-        &["key", "ttl", "keep_ttl", "guard", "keyspace", "timeout"],
+        &["key", "ttl", "initial_ttl", "keep_ttl", "guard", "keyspace", "timeout"],
     ),
     route(
         "DELETE",
@@ -94,7 +94,7 @@ pub const ROUTES: [Route; 17] = [
         "POST",
         "/v1/increment/{key}",
         Endpoint::Increment,
-        &["key", "by", "ttl", "guard", "keyspace", "timeout"],
+        &["key", "by", "ttl", "initial_ttl", "guard", "keyspace", "timeout"],
     ),
     route("POST", "/v1/txn", Endpoint::Transaction, &["guard", "keyspace", "timeout"]),
     route(

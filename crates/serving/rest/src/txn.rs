@@ -12,19 +12,20 @@ use std::collections::BTreeMap;
 use axum::response::Response;
 use bytes::Bytes;
 use holdfast_gateway::api::{ApiError, ApiResponse, Gateway, Header, Operation};
+use holdfast_gateway::excerpt::excerpt;
 use holdfast_kv::command::{
     Compare, CompareTarget, Comparison, Delete, DeleteRange, Get, Increment, Put, RangeRead, Txn,
     TxnOperation, TxnStep,
 };
 use holdfast_kv::{Entry, Outcome, TxnOutcome, TxnResult};
 use holdfast_model::limits::{SCAN_PAGE_KEYS_MAX, TRANSACTION_OPERATIONS_MAX};
-use holdfast_model::{RangeId, Revision, position, prefix_end};
+use holdfast_model::{KeysDigest, RangeId, Revision, position, prefix_end};
 use serde::{Deserialize, Serialize};
 
 use crate::forms::{self, BoundedList, EntryJson};
 use crate::problem::Problem;
 use crate::request::ApiRequest;
-use crate::write::{ttl_from, write};
+use crate::write::{either_ttl, write};
 
 /// The steps of one branch.
 type Steps = BoundedList<Step, TRANSACTION_OPERATIONS_MAX>;
@@ -54,12 +55,15 @@ enum Relation {
     Greater,
 }
 
-/// A comparison of one field of a key with a given value.
+/// A comparison of one field of a key with a given value, or of all keys with a prefix.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Test {
     key: Option<String>,
     key_base64: Option<String>,
+    prefix: Option<String>,
+    prefix_base64: Option<String>,
+    digest: Option<String>,
     #[serde(default)]
     is: Relation,
     value: Option<String>,
@@ -84,6 +88,7 @@ struct OnePut {
     value: Option<String>,
     value_base64: Option<String>,
     ttl: Option<String>,
+    initial_ttl: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -92,6 +97,8 @@ struct OneIncrement {
     key: Option<String>,
     key_base64: Option<String>,
     by: Option<i64>,
+    ttl: Option<String>,
+    initial_ttl: Option<String>,
 }
 
 /// The keys with a prefix, or those from `start` up to `end`.
@@ -132,7 +139,9 @@ impl GivenTxn {
 impl Test {
     fn compare(self) -> Result<Compare, Problem> {
         let value = forms::bytes_of("value", self.value, self.value_base64)?;
+        let digest = self.digest.as_deref().map(digest_from).transpose()?;
         let targets = [
+            digest.map(|digest| CompareTarget::Digest(digest.into())),
             value.map(CompareTarget::Value),
             self.revision.map(CompareTarget::Revision),
             self.version.map(CompareTarget::Version),
@@ -140,7 +149,8 @@ impl Test {
         ];
         let mut targets = targets.into_iter().flatten();
         let (Some(target), None) = (targets.next(), targets.next()) else {
-            let text = "a comparison needs exactly one of value, revision, version or exists";
+            let text =
+                "a comparison needs exactly one of value, revision, version, exists or digest";
             return Err(Problem::invalid(text));
         };
         let comparison = match self.is {
@@ -149,11 +159,29 @@ impl Test {
             Relation::Less => Comparison::Less,
             Relation::Greater => Comparison::Greater,
         };
-        let key = forms::key(self.key, self.key_base64)?;
-        let end = Bytes::new();
         let comparison = comparison.into();
-        Ok(Compare { key, end, comparison, target: Some(target) })
+        let prefix = forms::bytes_of("prefix", self.prefix, self.prefix_base64)?;
+        if prefix.is_none() && digest.is_none() {
+            let key = forms::key(self.key, self.key_base64)?;
+            return Ok(Compare { key, end: Bytes::new(), comparison, target: Some(target) });
+        }
+        let digest = digest.or((self.exists == Some(false)).then(KeysDigest::default));
+        let (Some(prefix), Some(digest), None) = (prefix, digest, self.key.or(self.key_base64))
+        else {
+            let text = "a comparison of several keys needs a prefix instead of a key, and either a \
+                        digest or \"exists\": false";
+            return Err(Problem::invalid(text));
+        };
+        let end = prefix_end(&prefix).into();
+        Ok(Compare { comparison, ..Compare::of_interval(prefix, end, digest) })
     }
+}
+
+fn digest_from(text: &str) -> Result<KeysDigest, Problem> {
+    KeysDigest::parse(text).ok_or_else(|| {
+        let given = excerpt(text);
+        Problem::invalid(format!("{given:?} is not a digest; use the one that get_range returns"))
+    })
 }
 
 impl Interval {
@@ -164,7 +192,7 @@ impl Interval {
             return Err(Problem::invalid(text));
         }
         let (start, end) = self.bounds()?;
-        Ok(RangeRead { start, end, limit, keys_only: false, covers_all: true })
+        Ok(RangeRead { start, end, limit, covers_all: true, ..RangeRead::default() })
     }
 
     fn delete(self) -> Result<DeleteRange, Problem> {
@@ -202,10 +230,13 @@ impl Step {
             Self::DeleteRange(interval) => TxnOperation::DeleteRange(interval.delete()?),
             Self::Put(put) => {
                 let value = forms::bytes_of("value", put.value, put.value_base64)?;
+                let (ttl_ms, is_initial_ttl) =
+                    either_ttl(put.ttl.as_deref(), put.initial_ttl.as_deref())?;
                 TxnOperation::Put(Put {
                     key: forms::key(put.key, put.key_base64)?,
                     value: value.ok_or_else(|| Problem::invalid("value is required"))?,
-                    ttl_ms: put.ttl.as_deref().map_or(Ok(0), ttl_from)?,
+                    ttl_ms,
+                    is_initial_ttl,
                     ..Put::default()
                 })
             }
@@ -213,10 +244,11 @@ impl Step {
                 key: forms::key(key, key_base64)?,
                 ..Delete::default()
             }),
-            Self::Increment(OneIncrement { key, key_base64, by }) => {
+            Self::Increment(OneIncrement { key, key_base64, by, ttl, initial_ttl }) => {
                 let key = forms::key(key, key_base64)?;
                 let delta = by.unwrap_or(1);
-                TxnOperation::Increment(Increment { key, delta, ttl_ms: 0 })
+                let (ttl_ms, is_initial_ttl) = either_ttl(ttl.as_deref(), initial_ttl.as_deref())?;
+                TxnOperation::Increment(Increment { key, delta, ttl_ms, is_initial_ttl })
             }
         })
     }
@@ -242,11 +274,9 @@ fn key_of(txn: &Txn) -> Option<Bytes> {
         TxnOperation::Increment(increment) => Some(&increment.key),
         _ => None,
     });
-    txn.compares
-        .first()
-        .map(|compare| &compare.key)
-        .or_else(|| keys.next().or(starts.next()))
-        .cloned()
+    let of_key = txn.compares.iter().find(|compare| !compare.is_of_interval());
+    let key = of_key.map(|compare| &compare.key).or_else(|| keys.next());
+    key.or(txn.compares.first().map(|compare| &compare.key)).or_else(|| starts.next()).cloned()
 }
 
 /// The response, in the form that the command line prints.
@@ -264,6 +294,8 @@ struct StepResult<'a> {
     entries: Vec<EntryJson<'a>>,
     more: bool,
     revision: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    digest: Option<String>,
 }
 
 impl<'a> StepResult<'a> {
@@ -283,7 +315,10 @@ impl<'a> StepResult<'a> {
             TxnResult::Txn { .. } => (0, 0, Vec::new()),
         };
         let more = matches!(result, TxnResult::Range { more: true, .. });
-        Self { count, value, entries, more, revision: revision.0 }
+        let digests = result.entries().iter().map(|it| KeysDigest::of(&it.key, it.revision));
+        let is_whole = matches!(result, TxnResult::Range { more: false, .. });
+        let digest = is_whole.then(|| digests.sum::<KeysDigest>().to_string());
+        Self { count, value, entries, more, revision: revision.0, digest }
     }
 }
 
@@ -294,7 +329,7 @@ pub(crate) fn ahead_of_entries(
     header: &Header,
     outcome: &TxnOutcome,
 ) -> impl Fn(&Entry) -> i64 + use<> {
-    // A transaction moves the clocks of its ranges to the present, unless it only reads several.
+    // A transaction moves the clocks of its ranges to the present, unless it only reads.
     let home = gateway.ahead_ms(header.clock_ms);
     let ranges = outcome.points().iter().map(|at| {
         let header = Header { range: RangeId(at.range), clock_ms: at.clock_ms, ..*header };

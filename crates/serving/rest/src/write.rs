@@ -141,15 +141,17 @@ fn value_of(request: &mut ApiRequest) -> Result<Bytes, Problem> {
 pub(crate) async fn put(mut request: ApiRequest) -> Result<Response, Problem> {
     let parameters = &request.parameters;
     let condition = Precondition::of(&request.headers)?;
-    let ttl_ms = ttl(&request)?;
+    let (ttl_ms, is_initial_ttl) = ttl(&request)?;
     let keeps_ttl = parameters.flag("keep_ttl")?;
     if keeps_ttl && ttl_ms != 0 {
-        return Err(Problem::invalid("ttl and keep_ttl cannot be combined"));
+        let name = if is_initial_ttl { "initial_ttl" } else { "ttl" };
+        return Err(Problem::invalid(format!("{name} and keep_ttl cannot be combined")));
     }
     let put = Put {
         key: request.subject.clone(),
         value: value_of(&mut request)?,
         ttl_ms,
+        is_initial_ttl,
         ..Put::default()
     };
     let range = condition.range(&request);
@@ -231,7 +233,8 @@ pub(crate) async fn delete(request: ApiRequest) -> Result<Response, Problem> {
 /// `POST /v1/increment/{key}`.
 pub(crate) async fn increment(request: ApiRequest) -> Result<Response, Problem> {
     let delta = request.parameters.number("by")?.unwrap_or(1);
-    let increment = Increment { key: request.subject.clone(), delta, ttl_ms: ttl(&request)? };
+    let (ttl_ms, is_initial_ttl) = ttl(&request)?;
+    let increment = Increment { key: request.subject.clone(), delta, ttl_ms, is_initial_ttl };
     match write(&request, Operation::Increment, &request.subject, increment).await?.value {
         Outcome::Applied(done) => {
             forms::json(&json!({ "value": done.number, "revision": done.revision.0 }))
@@ -240,11 +243,17 @@ pub(crate) async fn increment(request: ApiRequest) -> Result<Response, Problem> 
     }
 }
 
-/// Returns the time to live that a request gives, milliseconds; 0 if it gives none.
-fn ttl(request: &ApiRequest) -> Result<u64, Problem> {
-    match request.parameters.text("ttl")? {
-        Some(text) => ttl_from(text),
-        None => Ok(0),
+/// Returns the time to live that a request gives, as [`either_ttl`] does.
+fn ttl(request: &ApiRequest) -> Result<(u64, bool), Problem> {
+    either_ttl(request.parameters.text("ttl")?, request.parameters.text("initial_ttl")?)
+}
+
+/// Returns the TTL of a write in milliseconds, 0 if it has none, and whether it applies only if the
+/// write creates the key.
+pub(crate) fn either_ttl(ttl: Option<&str>, initial: Option<&str>) -> Result<(u64, bool), Problem> {
+    match (ttl, initial) {
+        (Some(_), Some(_)) => Err(Problem::invalid("ttl and initial_ttl cannot be combined")),
+        _ => Ok((ttl.or(initial).map_or(Ok(0), ttl_from)?, initial.is_some())),
     }
 }
 

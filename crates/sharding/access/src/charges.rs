@@ -26,7 +26,8 @@ impl Branch {
             Some(TxnOperation::Get(_) | TxnOperation::Range(_)) => Self::READ,
             Some(TxnOperation::Delete(_) | TxnOperation::DeleteRange(_)) => Self::DELETE,
             Some(TxnOperation::Txn(txn)) => Self::of(&txn.success).and(Self::of(&txn.failure)),
-            Some(TxnOperation::Put(_) | TxnOperation::Increment(_)) | None => Self::default(),
+            Some(TxnOperation::Put(_) | TxnOperation::Increment(_) | TxnOperation::Lease(_))
+            | None => Self::default(),
         });
         kinds.fold(Self::default(), Self::and)
     }

@@ -65,6 +65,7 @@ mod permissions;
 mod query;
 mod router;
 mod routes;
+mod shared_reads;
 #[cfg(test)]
 mod testing;
 mod timing;

@@ -314,7 +314,8 @@ impl Snapshot {
     }
 
     /// Returns the highest number of equal ranges that a new keyspace can have such that none of
-    /// the ranges at the cut is divided, which could separate a lease from its keys.
+    /// the ranges at the cut is divided. Before cluster version 7, that could separate a lease from
+    /// its keys.
     pub(crate) fn undivided_ranges(&self) -> u32 {
         let count = Span::ALL.width() / self.width_max;
         1 << count.ilog2().min(RANGES_PER_KEYSPACE_MAX.ilog2())

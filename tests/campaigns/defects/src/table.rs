@@ -839,7 +839,7 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
         )],
     ),
     (
-        d::YOUNGER_WAITS,
+        d::NO_WOUND,
         &[testkit(
             "transactions::claims",
             "ring_of_transactions_that_hold_each_others_home_key_does_not_deadlock",

@@ -277,7 +277,7 @@ impl Mix {
         let key = self.key(random.below(self.keys));
         match kind {
             Write::Delete => Delete { key, return_previous, condition }.into(),
-            Write::Increment => Increment { key, delta: 1, ttl_ms }.into(),
+            Write::Increment => Increment { key, delta: 1, ttl_ms, is_initial_ttl: false }.into(),
             _ => Put { ttl_ms, return_previous, condition, ..self.put(random) }.into(),
         }
     }

@@ -238,7 +238,7 @@ fn model_executes_a_repeated_request_once_and_keeps_a_session_closed() {
     let mut model = Model::new(u64::MAX);
     let client = Bytes::copy_from_slice(&ClientId(1).to_bytes());
     let open = Command::single(SessionOpen::new(client.clone()));
-    let increment = Command::single(Increment { key: KEY, delta: 1, ttl_ms: 0 });
+    let increment = Command::single(Increment { key: KEY, delta: 1, ..Increment::default() });
     let increment = increment.in_session(ClientId(1), 0, 1);
     for command in [&open, &increment, &open, &increment] {
         model.execute(command);
@@ -253,7 +253,7 @@ fn young_child_repeats_inherited_results_but_opens_no_inherited_session() {
     let mut model = Model::new(u64::MAX);
     let client = Bytes::copy_from_slice(&ClientId(1).to_bytes());
     let open = Command::single(SessionOpen::new(client));
-    let increment = || Command::single(Increment { key: KEY, delta: 1, ttl_ms: 0 });
+    let increment = || Command::single(Increment { key: KEY, delta: 1, ..Increment::default() });
     model.execute(&open);
     let first = model.execute(&increment().in_session(ClientId(1), 2, 2));
     model.inherit_sessions();

@@ -110,6 +110,8 @@ fn touches_data(operation: &Operation) -> bool {
         | Operation::Finish(_)
         | Operation::Resolve(_)
         | Operation::Forget(_)
+        | Operation::EndSweep(_)
+        | Operation::Repair(_)
         | Operation::Replay(_)
         | Operation::Noop(()) => false,
     }

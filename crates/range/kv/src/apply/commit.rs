@@ -33,7 +33,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use holdfast_env::defect;
 use holdfast_lsm::Family;
-use holdfast_model::LeaseId;
+use holdfast_model::KeysDigest;
 use holdfast_model::limits::{RANGE_DELETE_KEYS_MAX, REQUEST_BYTES_MAX};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -46,8 +46,8 @@ use super::{Applier, OpError, OpResult};
 use crate::audit::{self, Step};
 use crate::claims::KeyClaim;
 use crate::command::{
-    Decide, DryRun, Finish, Forget, Increment, Operation, Prepare, Put, RangeReadPoint, Replay,
-    Resolve, TRANSACTIONS_APPLY_VERSION, Txn, TxnOperation, TxnShare, Vote,
+    Compare, Decide, DryRun, Finish, Forget, Increment, Operation, Prepare, Put, RangeReadPoint,
+    Replay, Resolve, TRANSACTIONS_APPLY_VERSION, Txn, TxnOperation, TxnShare, Vote,
 };
 use crate::hash::{hash_bytes, hash_u64};
 use crate::records::{DECISION, PART, attempt_key, decode_record, encode_record};
@@ -98,7 +98,9 @@ impl Applier<'_> {
         let claims = Claims::of(operation);
         let earlier =
             self.blocked_claims.as_deref().filter(|(blocked, _)| claims.conflicts(blocked));
-        let refused = self.transactions.parts.refusal_of(&claims, operation.attempt());
+        // Seeded bug: an ordinary write ignores claims.
+        let is_ignored = defect!(WRITE_IGNORES_CLAIM) && operation.attempt().is_none();
+        let refused = self.transactions.parts.refusal(&claims).filter(|_| !is_ignored);
         let Some(refusal) = refused.or(earlier.map(|(_, refusal)| *refusal)) else { return Ok(()) };
         let blocked =
             self.blocked_claims.get_or_insert_with(|| Box::new((Claims::default(), refusal)));
@@ -116,7 +118,7 @@ impl Applier<'_> {
 
     #[inline(never)]
     pub(super) fn prepare(&mut self, prepare: Prepare) -> OpResult<Outcome> {
-        let Prepare { attempt, home, mut share } = prepare;
+        let Prepare { attempt, home, mut share, .. } = prepare;
         self.check_share(&share)?;
         // A guard is a compare that requires the client to hold a given lock.
         if share.txn.guard().is_some() {
@@ -127,11 +129,14 @@ impl Applier<'_> {
             return Err(Refusal::Claimed { by: attempt.id, must_abort: true }.into());
         }
         let mut claims = self.claims_on_keys(&share.txn)?;
-        if let Some(refusal) = self.transactions.parts.refusal_of(&claims, Some(attempt)) {
+        if let Some(refusal) = self.transactions.parts.refusal(&claims) {
             return Err(refusal.into());
         }
         // An `Evaluator` runs compares and steps, here on the range's current data.
-        let holds = Evaluator::of_share(&mut WritableState::new(self)).compares(&share.txn)?;
+        let mode = RunMode::DryRun(&mut claims);
+        let mut live = WritableState { mode, ..WritableState::new(self) };
+        let (holds, digests) = Evaluator::of_share(&mut live).share_compares(&share.txn)?;
+        let digests = digests.into_iter().map(Into::into).collect();
         let (failure, on_failure) = self.dry_run_branch(&share, false, &mut claims)?;
         let (success, on_success) = self.dry_run_branch(&share, true, &mut claims)?;
         share.txn.compares.clear();
@@ -156,7 +161,7 @@ impl Applier<'_> {
         self.buffer.set(Family::Meta, attempt_key(PART, attempt.id), Some(record));
         self.commits.has_new_parts = true;
         self.report(attempt.id, || Step::Prepared);
-        Ok(Outcome::Voted(Box::new(Vote { holds, success, failure, base })))
+        Ok(Outcome::Voted(Box::new(Vote { holds, success, failure, base, digests })))
     }
 
     fn check_share(&self, share: &TxnShare) -> OpResult<()> {
@@ -164,7 +169,9 @@ impl Applier<'_> {
         if self.span_overlap_of_share(share).has_foreign {
             return Err(self.wrong_span().into());
         }
-        if !self.allows_cross_range() {
+        let has_remote_lease = share.txn.leased_puts().any(|put| put.has_remote_lease)
+            || share.txn.operations().any(|step| matches!(step, TxnOperation::Lease(_)));
+        if !self.allows_cross_range() || has_remote_lease && !self.allows_remote_leases() {
             return Err(Refusal::NotReady.into());
         }
         crate::validate::share_shape(share).map_err(|what| Refusal::Malformed { what }.into())
@@ -181,11 +188,9 @@ impl Applier<'_> {
                 claims.keys[at].preserve(&version.entry);
             }
         }
-        for operation in txn.operations() {
-            if let TxnOperation::Put(put @ Put { lease: 1.., .. }) = operation {
-                let gains_key = lease_of(self.lookup(&put.key)?.visible.as_ref()).0 != put.lease;
-                claims.add_lease(put.lease, gains_key);
-            }
+        for put in txn.leased_puts().filter(|put| !put.has_remote_lease) {
+            let gains_key = lease_of(self.lookup(&put.key)?.visible.as_ref()).0 != put.lease;
+            claims.add_lease(put.lease, gains_key);
         }
         Ok(claims)
     }
@@ -213,15 +218,15 @@ impl Applier<'_> {
         let parts = &self.transactions.parts;
         // The dry runs have added claims only if they have read an interval.
         if !part.claims.intervals.is_empty()
-            && let Some(refusal) = parts.refusal_of(&part.claims, Some(part.attempt))
+            && let Some(refusal) = parts.refusal(&part.claims)
         {
             return Err(refusal.into());
         }
-        for id in part.claims.leases.keys() {
-            // Otherwise overlapping parts could keep an overdue lease alive indefinitely.
-            if self.lease(LeaseId(*id))?.is_some_and(|it| it.expires_at_ms <= part.clock_ms) {
-                return Err(Refusal::Claimed { by: 0, must_abort: true }.into());
-            }
+        // Overlapping parts could otherwise keep an overdue lease alive indefinitely.
+        if let Some(lease) = self.overdue_lease_of(part)? {
+            let holder = self.holder_of_lease(lease)?;
+            let (by, must_abort) = (holder.unwrap_or(0), holder.is_none());
+            return Err(Refusal::Claimed { by, must_abort }.into());
         }
         if parts.has_capacity_for(part) { Ok(()) } else { Err(Refusal::TooManyParts.into()) }
     }
@@ -234,8 +239,12 @@ impl Applier<'_> {
             return Err(Refusal::TermEnded.into());
         }
         self.check_guard(&share.txn)?;
-        let succeeded = votes.iter().all(|vote| vote.holds)
-            && Evaluator::of_share(&mut WritableState::new(self)).compares(&share.txn)?;
+        if decide.is_refuted {
+            let outcome = TxnOutcome { revision: self.buffer.revision, ..TxnOutcome::default() };
+            return Ok(self.share_outcome(outcome, CrossRangeDetails::default()));
+        }
+        let succeeded =
+            votes.iter().all(|vote| vote.holds) && self.holds_with(&share.txn, votes)?;
         let outcome = self.run_share(share, succeeded, RunMode::Running, votes)?;
         let revision = outcome.revision.0 - u64::from(outcome.changed);
         let base = RangeReadPoint { revision, ..self.span_point() };
@@ -259,6 +268,19 @@ impl Applier<'_> {
         Ok(self.share_outcome(outcome, CrossRangeDetails { bases, ..CrossRangeDetails::default() }))
     }
 
+    /// Whether the compares of the home's share hold, given the digests in `votes`.
+    fn holds_with(&mut self, txn: &Txn, votes: &[Vote]) -> OpResult<bool> {
+        let (holds, own) =
+            Evaluator::of_share(&mut WritableState::new(self)).share_compares(txn)?;
+        let expected = txn.compares.iter().filter_map(Compare::wide_digest);
+        let mut digests = own.into_iter().zip(expected).enumerate();
+        Ok(holds
+            && digests.all(|(index, (own, expected))| {
+                let others = votes.iter().filter_map(|vote| vote.digests.get(index));
+                own + others.map(|digest| KeysDigest::from(*digest)).sum() == expected
+            }))
+    }
+
     /// Runs a branch in one revision, unless it is refused together with the dry runs in `votes`.
     fn run_share(
         &mut self,
@@ -278,6 +300,7 @@ impl Applier<'_> {
             return Err(refusal.into());
         }
         self.buffer.release_savepoint(savepoint);
+        self.sweep_grown_leases(share.txn.branch(succeeded))?;
         let revision = if changed { self.next_revision() } else { self.buffer.revision };
         Ok(TxnOutcome { succeeded, revision, changed, results, ..TxnOutcome::default() })
     }
@@ -334,7 +357,7 @@ impl Applier<'_> {
     /// Deletes the keys whose TTL passed while `part` kept them from expiring.
     fn remove_overdue(&mut self, part: &PreparedPart) -> Result<()> {
         let overdue = part.clock_ms.saturating_add(1)..=self.buffer.clock_ms;
-        let is_due = |claim: &&KeyClaim| overdue.contains(&claim.due_ms);
+        let is_due = |claim: &&KeyClaim| overdue.contains(&claim.due_ms) && !claim.is_snapshot;
         let mut keys: Vec<Bytes> =
             part.claims.keys.iter().filter(is_due).map(|claim| claim.start.clone()).collect();
         for claim in part.claims.intervals.iter().filter(is_due) {

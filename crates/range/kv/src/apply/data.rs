@@ -190,7 +190,7 @@ impl Applier<'_> {
         put: &'p Put,
         old: Option<&Version>,
     ) -> Option<NewVersion<'p>> {
-        let (lease, expires_at_ms) = if put.keeps_expiry {
+        let (lease, expires_at_ms) = if put.keeps_expiry || put.is_initial_ttl && old.is_some() {
             old.map(|old| (old.entry.lease, old.entry.expires_at_ms))?
         } else {
             (LeaseId(put.lease), self.expiry(put.ttl_ms))
@@ -207,8 +207,8 @@ impl Applier<'_> {
         let base = old.map_or(Ok(0), |entry| number(&entry.value))?;
         let sum = base.checked_add(increment.delta).ok_or(Refusal::Overflow)?;
         let kept = old.map_or(0, |entry| entry.expires_at_ms);
-        let expires_at_ms =
-            if increment.ttl_ms == 0 { kept } else { self.expiry(increment.ttl_ms) };
+        let keeps_expiry = increment.ttl_ms == 0 || increment.is_initial_ttl && old.is_some();
+        let expires_at_ms = if keeps_expiry { kept } else { self.expiry(increment.ttl_ms) };
         let lease = old.map_or(LeaseId(0), |entry| entry.lease);
         let value = Bytes::from(sum.to_string());
         Ok((sum, NewVersion { key: &increment.key, value, lease, expires_at_ms }))
@@ -327,10 +327,14 @@ impl Applier<'_> {
         if old == new {
             return Ok(());
         }
-        if old.0 != 0 {
+        // Only a transaction changes the attachments of a lease in another range.
+        let is_local =
+            |id: LeaseId| id.0 != 0 && (self.owns_lease(id) || !self.allows_remote_leases());
+        let (detaches, attaches) = (is_local(old), is_local(new));
+        if detaches {
             self.detach(old, &Attachment::Key(key.clone()))?;
         }
-        if new.0 != 0 {
+        if attaches {
             self.attach(new, &Attachment::Key(key.clone()))?;
         }
         Ok(())

@@ -42,10 +42,11 @@ impl Applier<'_> {
         let (mut keys, mut spent, mut more) = (0, 0, false);
         for class in ExpiryClass::ALL {
             let due = self.buffer.due_entries(class, after_ms, bound + 1)?;
-            let mut handled = 0;
+            let (mut handled, mut is_kept) = (0, false);
             // Each entry comes with the lease that its key is attached to.
             for (due, lease) in &due {
-                if spent >= bound {
+                is_kept = self.is_kept_by_snapshot(due);
+                if spent >= bound || is_kept {
                     break;
                 }
                 let removed = self.handle(due, *lease)?;
@@ -62,7 +63,7 @@ impl Applier<'_> {
             let next_ms = due.get(handled).map(|(due, _)| due.at_ms);
             let floor_ms = next_ms.unwrap_or(after_ms).max(self.buffer.floors.of(class));
             self.buffer.floors.set(class, floor_ms);
-            more |= next_ms.is_some();
+            more |= next_ms.is_some() && !is_kept;
         }
         Ok(Outcome::Expired { keys, more })
     }

@@ -16,7 +16,7 @@
 //! * Replicas drop deletions below the compacted revision at different times, and could disagree on
 //!   that check. So a version below that revision is rejected without reading the key, unless the
 //!   range has never stored a deletion.
-//! * The lease of a version must exist, even if etcd has revoked it since. A migration can later
+//! * The lease of a version must exist if it is in this range, even if etcd has revoked it since. A migration can later
 //!   remove a lease without keys, which creates no revision.
 //! * A migration can also raise the revision and the compacted revision.
 //!
@@ -38,6 +38,8 @@ use crate::validate::Limits;
 use crate::{Entry, EventKind, Outcome, Refusal};
 
 const FOREIGN_KEY: &str = "a key to import is outside the span of the range";
+const REMOTE_LEASE: &str = "a key to import has a lease of another range, which requires cluster \
+                            version 7; finish the upgrade, or restore into fewer ranges";
 const NOT_ASCENDING: &str = "a version to import is not newer than the last version of its key";
 const COMPACTED: &str = "a version to import is older than the compacted revision of a range that \
                          was in use; import into a new keyspace";
@@ -87,7 +89,13 @@ impl Applier<'_> {
         }
         let has_deletions = import.versions.iter().any(KeyVersion::is_deletion);
         let revision = self.buffer.revision.0;
+        let mut leases = import.versions.iter().map(|version| LeaseId(version.lease_id));
+        let has_remote_lease = leases.any(|id| id.0 != 0 && !self.owns_lease(id));
         let backup = self.backup_mut();
+        if has_remote_lease {
+            // The repair attaches these keys to their leases.
+            backup.repair_floor = backup.repair_floor.max(backup.repaired_floor + 1);
+        }
         // A copy, which does not keep the log entry in memory.
         backup.cursor = Bytes::copy_from_slice(&import.cursor);
         backup.has_imported_users |= import.has_users();
@@ -158,7 +166,11 @@ impl Applier<'_> {
         let existed = old.is_some();
         let old_lease = lease_of(old.as_ref());
         let old_expiry = old.map_or(0, |old| old.entry.expires_at_ms);
-        self.check_lease(entry.lease, old_lease)?;
+        if entry.lease.0 == 0 || self.owns_lease(entry.lease) {
+            self.check_lease(entry.lease, old_lease)?;
+        } else if !self.allows_remote_leases() {
+            return Err(Refusal::Malformed { what: REMOTE_LEASE }.into());
+        }
         // Updates the expiry index, and the key's attachment to its lease.
         self.update_expiry_index(key, (old_expiry, old_lease), (entry.expires_at_ms, entry.lease));
         self.change_lease(key, old_lease, entry.lease)?;

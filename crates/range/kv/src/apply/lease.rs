@@ -22,7 +22,8 @@
 //! renewed. A lease is stale if the `generation` that it got at its grant is below the range's
 //! `stale_below`.
 //!
-//! A lease belongs to the *range* (shard) whose *span* of the hash ring contains its ID. An
+//! A lease belongs to the *range* (shard) whose *span* of the hash ring contains its ID. Its keys
+//! in other ranges are the subject of `remote_leases.rs`. An
 //! *import* copies data into the range, as in a restore. The *apply version* selects the semantics
 //! of commands, so that replicas of different releases agree.
 
@@ -43,7 +44,7 @@ use crate::{Entry, LeaseOutcome, Outcome, Refusal, Renewal, Result};
 /// Keys of a lease that are read together.
 pub(super) const FETCH_KEYS: usize = 1_000;
 /// Range time after which an overdue lease that a transaction has claimed is examined again.
-const CLAIMED_DELAY_MS: u64 = 100;
+pub(super) const CLAIMED_DELAY_MS: u64 = 100;
 
 // `Applier` is the state of a range (one shard) while a batch of log entries is applied. An
 // `OpResult` fails with a `Refusal` for the client, or with a storage error.
@@ -67,6 +68,7 @@ impl Applier<'_> {
             owner: grant.owner.clone(),
             // A later restore or recovery makes the lease stale by raising `stale_below`.
             generation: self.backup.stale_below,
+            ..LeaseRecord::default()
         };
         self.buffer
             .add_expiry(&ExpiryEntry::new(expires_at_ms, ExpirySubject::Lease(id)), LeaseId(0));
@@ -94,6 +96,7 @@ impl Applier<'_> {
             owner: saved.owner.clone(),
             // Stale once any restore or recovery has raised `stale_below`.
             generation: 0,
+            ..LeaseRecord::default()
         };
         self.buffer
             .add_expiry(&ExpiryEntry::new(expires_at_ms, ExpirySubject::Lease(id)), LeaseId(0));
@@ -127,6 +130,7 @@ impl Applier<'_> {
             {
                 record.expires_at_ms = self.buffer.clock_ms.saturating_add(record.ttl_ms);
                 self.set_lease(id, Some(&record));
+                self.sweep_if_full(id, &record);
                 renewal.ttl_ms = record.ttl_ms;
                 renewal.expires_at_ms = record.expires_at_ms;
             }
@@ -158,16 +162,30 @@ impl Applier<'_> {
         let Some(record) = self.lease(id)? else {
             return Err(Refusal::LeaseNotFound.into());
         };
-        let keys_removed = self.end_lease(id, &record)?;
+        self.revoke(id, &record)
+    }
+
+    /// Ends a lease, unless a snapshot has claimed one of its keys. If the lease remains until its
+    /// keys in other ranges are deleted, the outcome has its TTL, and counts its attachments.
+    pub(super) fn revoke(&mut self, id: LeaseId, record: &LeaseRecord) -> OpResult<Outcome> {
+        if let Some(by) = self.holder_of_lease(id)? {
+            return Err(Refusal::Claimed { by, must_abort: false }.into());
+        }
+        let removed = self.end_lease(id, record)?;
+        let (ttl_ms, keys_removed) = removed.map_or((record.ttl_ms, record.attached), |it| (0, it));
         let revision = self.buffer.revision;
-        Ok(Outcome::Lease(LeaseOutcome { id, ttl_ms: 0, expires_at_ms: 0, keys_removed, revision }))
+        Ok(Outcome::Lease(LeaseOutcome { id, ttl_ms, expires_at_ms: 0, keys_removed, revision }))
     }
 
     /// Ends a lease: removes its keys in one revision, and passes its locks to their next waiters.
-    /// Returns the number of removed keys.
-    pub(super) fn end_lease(&mut self, id: LeaseId, record: &LeaseRecord) -> Result<u64> {
+    /// Returns the number of removed keys; `None` if it has keys in other ranges, and so remains.
+    fn end_lease(&mut self, id: LeaseId, record: &LeaseRecord) -> Result<Option<u64>> {
         self.buffer.remove_expiry(&ExpiryEntry::new(record.indexed_ms, ExpirySubject::Lease(id)));
+        if self.end_if_remote(id, record)? {
+            return Ok(None);
+        }
         self.set_lease(id, None);
+        self.set_sweep(id, false);
         let (first, last) = attachments_of(id);
         let (mut keys, mut locks) = (Vec::new(), Vec::new());
         let interval = (first.clone(), last.clone());
@@ -197,7 +215,7 @@ impl Applier<'_> {
         for name in locks {
             self.remove_lease_contenders(&name, id)?;
         }
-        Ok(to_delete.len() as u64)
+        Ok(Some(to_delete.len() as u64))
     }
 
     /// Removes the records of all attachments, whose keys are between `first` and `last`.
@@ -216,8 +234,8 @@ impl Applier<'_> {
     pub(super) fn expire_lease_if_due(&mut self, id: LeaseId) -> Result<u64> {
         let Some(mut record) = self.lease(id)? else { return Ok(0) };
         if record.expires_at_ms <= self.buffer.clock_ms || defect!(LEASE_ENDS_AT_FIRST_EXPIRY) {
-            if !self.transactions.parts.preserve_lease(id) {
-                return self.end_lease(id, &record);
+            if self.holder_of_lease(id)?.is_none() || defect!(CLAIMED_LEASE_ENDS) {
+                return Ok(self.end_lease(id, &record)?.unwrap_or(0));
             }
             record.indexed_ms = self.buffer.clock_ms.saturating_add(CLAIMED_DELAY_MS);
         } else {
@@ -243,15 +261,17 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Like [`Applier::check_lease`], for a client's write. It also requires the key and the lease
-    /// to be in the same eighth of the hash ring, if the range may split.
+    /// Like [`Applier::check_lease`], for a client's write. A lease of another range needs a
+    /// transaction across ranges, which earlier apply versions do not allow.
     pub(super) fn check_attachment(
         &self,
         key: &Bytes,
         id: LeaseId,
         current_lease: LeaseId,
     ) -> OpResult<()> {
-        if id != current_lease {
+        if id.0 != 0 && self.allows_remote_leases() {
+            self.check_lease_owned(id)?;
+        } else if id != current_lease {
             self.check_eighth(id, key)?;
         }
         self.check_lease(id, current_lease)
@@ -261,13 +281,15 @@ impl Applier<'_> {
     pub(super) fn live_lease(&self, id: LeaseId) -> Result<Option<LeaseRecord>> {
         let clock_ms = self.buffer.clock_ms;
         let is_suspended = self.backup.is_suspended;
-        Ok(self.lease(id)?.filter(|record| record.expires_at_ms > clock_ms || is_suspended))
+        let is_live =
+            |it: &LeaseRecord| !it.has_ended && (it.expires_at_ms > clock_ms || is_suspended);
+        Ok(self.lease(id)?.filter(is_live))
     }
 
     pub(super) fn lease(&self, id: LeaseId) -> Result<Option<LeaseRecord>> {
         let record: Option<LeaseRecord> = self.buffer.record(Family::Lease, &lease_key(id))?;
         Ok(record.map(|record| LeaseRecord {
-            expires_at_ms: self.backup.lease_expiry_ms(record.expires_at_ms, record.ttl_ms),
+            expires_at_ms: self.backup.lease_expiry_ms(&record),
             ..record
         }))
     }
@@ -298,7 +320,7 @@ impl Applier<'_> {
         Ok(())
     }
 
-    fn check_lease_owned(&self, id: LeaseId) -> std::result::Result<(), Refusal> {
+    pub(super) fn check_lease_owned(&self, id: LeaseId) -> std::result::Result<(), Refusal> {
         match self.config {
             Some(config) if config.owns_position(|| id.position()) => Ok(()),
             Some(config) => Err(Refusal::WrongSpan { epoch: config.epoch }),

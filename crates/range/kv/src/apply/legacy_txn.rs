@@ -32,7 +32,7 @@ pub struct KeyEighths(u8);
 impl KeyEighths {
     /// Returns the eighths of the keys in all branches of `txn`. Cost: one hash per key.
     pub fn of(txn: &Txn) -> Self {
-        let compared = txn.compares.iter().filter(|compare| compare.end.is_empty());
+        let compared = txn.compares.iter().filter(|compare| !compare.is_of_interval());
         let mut bits = compared.fold(0, |bits, compare| bits | eighth_bit(&compare.key));
         for step in txn.success.iter().chain(&txn.failure) {
             bits |= match &step.operation {
@@ -41,7 +41,10 @@ impl KeyEighths {
                 Some(TxnOperation::Delete(delete)) => eighth_bit(&delete.key),
                 Some(TxnOperation::Increment(increment)) => eighth_bit(&increment.key),
                 Some(TxnOperation::Txn(nested)) => Self::of(nested).0,
-                Some(TxnOperation::Range(_) | TxnOperation::DeleteRange(_)) | None => 0,
+                Some(
+                    TxnOperation::Range(_) | TxnOperation::DeleteRange(_) | TxnOperation::Lease(_),
+                )
+                | None => 0,
             };
         }
         Self(bits)

@@ -33,7 +33,9 @@ mod lease;
 mod legacy_txn;
 mod lock;
 mod range;
+mod remote_leases;
 mod session;
+mod snapshot_claims;
 mod span_overlap;
 mod split;
 mod stale_grants;
@@ -483,6 +485,7 @@ impl<'a> Applier<'a> {
             Operation::Resolve(resolve) => return self.resolve(resolve),
             Operation::Forget(forget) => return Ok(self.forget(forget)),
             Operation::Replay(replay) => return self.replay(replay),
+            Operation::Repair(repair) => return self.repair(repair),
             _ => {}
         }
         if self.backup.is_suspended {
@@ -530,6 +533,7 @@ impl<'a> Applier<'a> {
             Operation::Decide(decide) => self.decide(decide),
             Operation::LeaseGrant(grant) => self.lease_grant(grant),
             Operation::LeaseRevoke(revoke) => self.lease_revoke(revoke),
+            Operation::EndSweep(sweep) => self.end_sweep(sweep),
             Operation::LockAcquire(acquire) => self.lock_acquire(acquire),
             Operation::LockKeepAlive(keep) => self.lock_keep_alive(keep),
             Operation::LockRelease(release) => self.lock_release(release),

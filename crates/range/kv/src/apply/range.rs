@@ -18,7 +18,10 @@ use holdfast_lsm::{Family, ReadPoint};
 use holdfast_model::{History, KeyspaceId, RangeEpoch, RangeId, Revision, Span, millis};
 
 use super::{Applier, OpResult};
-use crate::command::{Compact, Configure, DELETION_TIMES_APPLY_VERSION, SPLITS_APPLY_VERSION};
+use crate::command::{
+    Compact, Configure, DELETION_TIMES_APPLY_VERSION, REMOTE_LEASES_APPLY_VERSION,
+    SPLITS_APPLY_VERSION,
+};
 use crate::deletion_times::{DeletionTimes, EntryTime};
 use crate::empty_interval::EmptyInterval;
 use crate::records::{
@@ -93,12 +96,15 @@ impl Applier<'_> {
             // Some of their keys may now belong to another range.
             self.abort_parts()?;
         }
-        // A key or lock must stay in the range of its lease. Only a range that may split counts
-        // those that a split could separate from it, and counts them again when it gets that
-        // permission or a new span.
+        // A lock, and before apply version 5 a key, must stay in the range of its lease. Only a
+        // range that may split counts those that a split could separate from it. It counts them
+        // again when it gets that permission, a new span or that version.
+        let counted_by = |it: RangeConfig| {
+            (it.may_split, it.span, it.apply_version >= REMOTE_LEASES_APPLY_VERSION)
+        };
         if !config.may_split {
             self.buffer.split_hazards = SplitHazards::default();
-        } else if current.is_none_or(|current| !current.may_split || current.span != config.span) {
+        } else if current.map(counted_by) != Some(counted_by(config)) {
             self.buffer.split_hazards = self.scan_split_hazards()?;
         }
         Ok(Outcome::Configured(config))
@@ -117,6 +123,7 @@ impl Applier<'_> {
         // Forget the interval that is known to be empty: the new span may have keys in it.
         self.buffer.known_empty = EmptyInterval::default();
         self.buffer.set(Family::Meta, RANGE_CONFIG, Some(encode_record(&config.to_configure())));
+        self.drop_foreign_sweeps();
     }
 
     pub(super) fn compact(&mut self, compact: &Compact) -> OpResult<Outcome> {

@@ -451,6 +451,9 @@ impl Applier<'_> {
                 ..self.span_point()
             });
             let votes = cached.votes.iter().flat_map(|votes| &votes.bases);
+            // The first vote of a refuted transaction is the point at which the home was read.
+            let first = votes.clone().next().map(|base| base.span_start);
+            let own = own.filter(|own| Some(own.span_start) != first);
             let bases = own.iter().chain(votes).copied().collect();
             return Ok(self.replay_decision(&decide.share, known, bases)?);
         }

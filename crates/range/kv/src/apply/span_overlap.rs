@@ -113,10 +113,10 @@ impl PositionVisitor {
 
     pub fn txn(&mut self, txn: &Txn, eighths: KeyEighths) {
         for compare in &txn.compares {
-            if compare.end.is_empty() {
-                self.key(&compare.key)
-            } else {
+            if compare.is_of_interval() {
                 self.interval(&compare.key, &compare.end)
+            } else {
+                self.key(&compare.key)
             }
         }
         for step in txn.success.iter().chain(&txn.failure) {
@@ -129,6 +129,7 @@ impl PositionVisitor {
                 Some(TxnOperation::Range(range)) => self.interval(&range.start, &range.end),
                 Some(TxnOperation::DeleteRange(range)) => self.interval(&range.start, &range.end),
                 Some(TxnOperation::Txn(nested)) => self.txn(nested, eighths),
+                Some(TxnOperation::Lease(step)) => self.position(step.position()),
                 None => {}
             }
         }

@@ -13,7 +13,7 @@
 //! skips those of the other.
 //!
 //! A split is refused while the range has a prepared two-phase commit, or if it could separate a
-//! key or lock from the lease that it is attached to. `SplitHazards` counts such attachments for
+//! lock, or before apply version 5 a key, from its lease. `SplitHazards` counts such attachments for
 //! each eighth of the ring. One within its lease's eighth blocks only a split of that eighth
 //! itself, not a split between two eighths. One in another eighth than its lease blocks every
 //! split.
@@ -146,8 +146,11 @@ impl Applier<'_> {
         let mut split_hazards = SplitHazards::default();
         let all = (lease_key(LeaseId(0)), attachments_of(LeaseId(u64::MAX)).1);
         self.buffer.visit_records(Family::Lease, all, |key, _| {
-            if let (id, true) = lease_from_key(&key)? {
-                split_hazards.count(id, position(attachment_from_key(&key)?.name()), 1);
+            if let (id, true) = lease_from_key(&key)?
+                && let attachment = attachment_from_key(&key)?
+                && self.must_stay_with_lease(&attachment)
+            {
+                split_hazards.count(id, position(attachment.name()), 1);
             }
             Ok(Visit::Continue)
         })?;
@@ -157,9 +160,13 @@ impl Applier<'_> {
     /// Adds `change` to the count of separable attachments, if `attachment` is one and the range
     /// may split.
     pub(super) fn count_if_separable(&mut self, id: LeaseId, attachment: &Attachment, change: i64) {
-        if self.may_split() {
+        if self.may_split() && self.must_stay_with_lease(attachment) {
             self.buffer.split_hazards.count(id, position(attachment.name()), change);
         }
+    }
+
+    fn must_stay_with_lease(&self, attachment: &Attachment) -> bool {
+        matches!(attachment, Attachment::Lock(_)) || !self.allows_remote_leases()
     }
 
     /// Refuses to attach a key or lock to a lease of another eighth of the ring, if the range may

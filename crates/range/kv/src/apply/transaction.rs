@@ -18,19 +18,21 @@
 //! state after the preceding steps, each step is checked when it runs, a compare over an interval
 //! without keys holds, and steps read only the newest state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use holdfast_env::defect;
 use holdfast_model::limits::{RANGE_DELETE_KEYS_MAX, REQUEST_BYTES_MAX, SCAN_PAGE_KEYS_MAX};
-use holdfast_model::{LeaseId, Revision};
+use holdfast_model::{KeysDigest, LeaseId, Revision};
 
 use super::data::{lease_of, number};
 use super::session::refused;
 use super::{Applier, KeyEighths, OpError, OpResult};
 use crate::claims::KeyClaim;
 use crate::command::{
-    Compare, CompareTarget, Comparison, Delete, DeleteRange, DryRun, DryRunStep, Increment, Put,
-    RangeRead, RangeReadPoint, Txn, TxnOperation, TxnShare, TxnStep, tag_position,
+    Compare, CompareTarget, Comparison, Delete, DeleteRange, DryRun, DryRunStep, Increment,
+    LeaseAction, LeaseStep, Put, REPLACING_APPLY_VERSION, RangeRead, RangeReadPoint, Txn,
+    TxnOperation, TxnShare, TxnStep, replaced_keys, tag_position,
 };
 use crate::reader::successor;
 use crate::validate::TXN_DEPTH_MAX;
@@ -105,8 +107,16 @@ pub(super) trait TxnState {
     fn delete(&mut self, key: &Bytes, is_wanted: bool) -> OpResult<Option<Entry>>;
     /// Adds to a number; returns the sum.
     fn increment(&mut self, increment: &Increment) -> OpResult<i64>;
+    /// Runs a step in the range of its lease; returns whether its key was attached.
+    fn lease_step(&mut self, _step: &LeaseStep) -> OpResult<bool> {
+        Ok(false)
+    }
     /// Removes the keys that `steps` will write, if their TTL or lease has already expired.
     fn remove_expired_keys(&mut self, steps: &[TxnStep]) -> OpResult<()>;
+    /// Whether the deletion of an interval skips the keys that later steps put.
+    fn replaces_intervals(&self) -> bool {
+        true
+    }
     /// Handles a wide read whose entries the coordinator of a transaction across ranges fetches
     /// later.
     fn defer(&mut self, _read: &RangeRead) -> OpResult<()> {
@@ -258,6 +268,20 @@ impl<'g, G: TxnState> Evaluator<'g, G> {
         compares.try_fold(true, |holds, compare| Ok(holds && self.compare(compare)?))
     }
 
+    /// Returns whether the compares of a share hold, apart from those of wide intervals. For these,
+    /// returns the digests of the range's keys.
+    pub fn share_compares(&mut self, txn: &Txn) -> OpResult<(bool, Vec<KeysDigest>)> {
+        let mut digests = Vec::new();
+        for compare in txn.compares.iter().skip(usize::from(txn.guard().is_some())) {
+            match compare.wide_digest() {
+                Some(expected) => digests.push(self.digest(compare, expected.count)?),
+                None if self.compare(compare)? => {}
+                None => return Ok((false, Vec::new())),
+            }
+        }
+        Ok((true, digests))
+    }
+
     /// Runs a branch of a share, up to the first step that is refused.
     pub fn branch(
         &mut self,
@@ -271,13 +295,13 @@ impl<'g, G: TxnState> Evaluator<'g, G> {
             return Err(error);
         }
         let (mut results, mut dry_run) = (Vec::with_capacity(steps.len()), DryRun::default());
-        for (step, &index) in steps.iter().zip(indexes) {
+        for (at, (step, &index)) in steps.iter().zip(indexes).enumerate() {
             let before = (self.bytes_left, self.keys_left);
             let mut step_usage = DryRunStep { step: index, ..DryRunStep::default() };
             let unread = |()| TxnResult::Range { entries: Vec::new(), more: false };
             let result = match wide_read(step).filter(|_| share.defers_wide_reads) {
                 Some(read) => self.state.defer(read).map(unread),
-                None => self.step(step, 1),
+                None => self.step(step, &steps[at + 1..], 1),
             };
             match result {
                 Ok(result) => results.push(result),
@@ -308,8 +332,8 @@ impl<'g, G: TxnState> Evaluator<'g, G> {
             self.state.remove_expired_keys(steps)?;
         }
         let mut results = Vec::with_capacity(steps.len());
-        for step in steps {
-            results.push(self.step(step, depth)?);
+        for (at, step) in steps.iter().enumerate() {
+            results.push(self.step(step, &steps[at + 1..], depth)?);
         }
         if depth == 1 && self.wide_bytes_left + self.bytes_left < REQUEST_BYTES_MAX {
             truncate_wide_reads(steps, &mut results);
@@ -317,7 +341,8 @@ impl<'g, G: TxnState> Evaluator<'g, G> {
         Ok((succeeded, results))
     }
 
-    fn step(&mut self, step: &TxnStep, depth: usize) -> OpResult<TxnResult> {
+    /// Runs `step`, which the steps `later` follow.
+    fn step(&mut self, step: &TxnStep, later: &[TxnStep], depth: usize) -> OpResult<TxnResult> {
         let Some(operation) = &step.operation else {
             return Err(Refusal::Malformed { what: "operation is missing" }.into());
         };
@@ -335,10 +360,11 @@ impl<'g, G: TxnState> Evaluator<'g, G> {
                 TxnResult::Put { previous: self.counted(previous)? }
             }
             TxnOperation::Delete(delete) => self.delete(delete)?,
-            TxnOperation::DeleteRange(delete) => self.delete_range(delete)?,
+            TxnOperation::DeleteRange(delete) => self.delete_range(delete, later)?,
             TxnOperation::Increment(increment) => {
                 TxnResult::Increment(self.state.increment(increment)?)
             }
+            TxnOperation::Lease(step) => self.lease_step(step)?,
             TxnOperation::Txn(txn) => {
                 let (succeeded, results) = self.txn(txn, depth + 1)?;
                 TxnResult::Txn { succeeded, results }
@@ -382,11 +408,27 @@ impl<'g, G: TxnState> Evaluator<'g, G> {
         Ok(TxnResult::Delete { count, previous: previous.into_iter().collect() })
     }
 
-    fn delete_range(&mut self, delete: &DeleteRange) -> OpResult<TxnResult> {
+    fn lease_step(&mut self, step: &LeaseStep) -> OpResult<TxnResult> {
+        let is_counted = match step.action() {
+            LeaseAction::Unbind => {
+                // `defect!` is true only if a test enables the seeded bug of that name.
+                let is_bound = |it: Entry| it.lease.0 == step.lease || defect!(UNBOUND_BLINDLY);
+                self.state.get(&step.key)?.is_some_and(is_bound)
+                    && self.state.delete(&step.key, false)?.is_some()
+            }
+            // The other steps that attach the key run concurrently, and may change that result.
+            action => self.state.lease_step(step)? && action == LeaseAction::Detach,
+        };
+        Ok(TxnResult::Delete { count: is_counted.into(), previous: Vec::new() })
+    }
+
+    fn delete_range(&mut self, delete: &DeleteRange, later: &[TxnStep]) -> OpResult<TxnResult> {
+        let later = if self.state.replaces_intervals() { later } else { &[] };
+        let replaced: BTreeSet<&Bytes> = replaced_keys(later).collect();
         let keys_max = if self.rules.is_legacy { RANGE_DELETE_KEYS_MAX } else { self.keys_left };
         let mut to_delete = Vec::new();
         self.state.visit(&delete.start, &delete.end, &mut |entry| {
-            to_delete.push(entry.key);
+            to_delete.extend(Some(entry.key).filter(|key| !replaced.contains(key)));
             if to_delete.len() > keys_max { Visit::Stop } else { Visit::Continue }
         })?;
         self.keys_left = keys_max.checked_sub(to_delete.len()).ok_or(TOO_MANY_KEYS)?;
@@ -411,6 +453,9 @@ impl<'g, G: TxnState> Evaluator<'g, G> {
         let malformed = Refusal::Malformed { what: "compare has no target or operator" };
         let comparison = Comparison::try_from(compare.comparison).map_err(|_| malformed)?;
         let target = compare.target.as_ref().ok_or(malformed)?;
+        if let Some(expected) = compare.digest() {
+            return Ok(self.digest(compare, expected.count)? == expected);
+        }
         if compare.end.is_empty() {
             let entry = self.state.get(&compare.key)?;
             return Ok(compares(target, comparison, entry.as_ref()));
@@ -425,6 +470,16 @@ impl<'g, G: TxnState> Evaluator<'g, G> {
             return Err(TOO_MANY_KEYS.into());
         }
         Ok(holds)
+    }
+
+    /// Returns the digest of the interval of `compare`. It stops once it exceeds `count_max` keys.
+    fn digest(&mut self, compare: &Compare, count_max: u64) -> OpResult<KeysDigest> {
+        let mut digest = KeysDigest::default();
+        self.state.visit(&compare.key, &compare.end, &mut |entry| {
+            digest = digest + KeysDigest::of(&entry.key, entry.revision);
+            if digest.count > count_max { Visit::Stop } else { Visit::Continue }
+        })?;
+        Ok(digest)
     }
 }
 
@@ -441,7 +496,7 @@ fn compares(target: &CompareTarget, comparison: Comparison, entry: Option<&Entry
             Some(entry) => entry.value.cmp(given),
             None => return false,
         },
-        CompareTarget::Guard(_) => return false,
+        CompareTarget::Guard(_) | CompareTarget::Digest(_) => return false,
     };
     match comparison {
         Comparison::Equal => ordering.is_eq(),
@@ -530,9 +585,21 @@ impl TxnState for WritableState<'_, '_> {
         Ok(())
     }
 
+    fn lease_step(&mut self, step: &LeaseStep) -> OpResult<bool> {
+        self.applier.lease_step(step, matches!(self.mode, RunMode::Finishing))
+    }
+
+    fn replaces_intervals(&self) -> bool {
+        self.applier.sessions.apply_version >= REPLACING_APPLY_VERSION
+    }
+
     /// Claims the entries that the read may return, and the next one, which determines `more`.
     fn defer(&mut self, read: &RangeRead) -> OpResult<()> {
-        let RunMode::DryRun(_) = self.mode else { return Ok(()) };
+        let RunMode::DryRun(claims) = &mut self.mode else { return Ok(()) };
+        if read.is_snapshot {
+            claims.intervals.push(self.applier.snapshot_claim(read)?);
+            return Ok(());
+        }
         let mut wanted = 0..limit_of(read);
         self.visit(&read.start, &read.end, &mut |_| {
             wanted.next().map_or(Visit::Stop, |_| Visit::Continue)
@@ -549,7 +616,7 @@ impl TxnState for WritableState<'_, '_> {
         self.write_once(&put.key)?;
         let old = self.applier.lookup(&put.key)?.visible;
         let stored = self.applier.version_to_put(put, old.as_ref()).ok_or(Refusal::KeyNotFound)?;
-        if !matches!(self.mode, RunMode::Finishing) {
+        if !matches!(self.mode, RunMode::Finishing) && !put.has_remote_lease {
             self.applier.check_attachment(&put.key, LeaseId(put.lease), lease_of(old.as_ref()))?;
         }
         let requested = old.as_ref().filter(|_| put.return_previous);
@@ -641,6 +708,7 @@ impl HistoricalState<'_, '_> {
     /// Returns the first key that `steps` change.
     fn first_changed(&mut self, steps: &[TxnStep]) -> OpResult<Option<Bytes>> {
         let mut first = None;
+        // A key that a deletion skips is put by a later step, in the same revision.
         for operation in steps.iter().filter_map(|step| step.operation.as_ref()) {
             match operation {
                 _ if first.is_some() => break,
@@ -653,7 +721,14 @@ impl HistoricalState<'_, '_> {
                         Visit::Stop
                     })?;
                 }
-                TxnOperation::Get(_) | TxnOperation::Range(_) | TxnOperation::Txn(_) => {}
+                TxnOperation::Lease(step) if step.action() == LeaseAction::Unbind => {
+                    let bound = self.get(&step.key)?.filter(|it| it.lease.0 == step.lease);
+                    first = bound.map(|it| it.key);
+                }
+                TxnOperation::Get(_)
+                | TxnOperation::Range(_)
+                | TxnOperation::Txn(_)
+                | TxnOperation::Lease(_) => {}
             }
         }
         Ok(first)

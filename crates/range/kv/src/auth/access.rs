@@ -104,6 +104,8 @@ pub fn leases_of(operation: &Operation) -> BTreeSet<LeaseId> {
         | Operation::Finish(_)
         | Operation::Resolve(_)
         | Operation::Forget(_)
+        | Operation::EndSweep(_)
+        | Operation::Repair(_)
         | Operation::Replay(_)
         | Operation::Noop(()) => {}
     }
@@ -121,6 +123,7 @@ fn txn_leases(txn: &Txn, leases: &mut BTreeSet<LeaseId>) {
     for step in txn.success.iter().chain(&txn.failure) {
         match &step.operation {
             Some(TxnOperation::Put(put)) => add_lease(put.lease, leases),
+            Some(TxnOperation::Lease(step)) => add_lease(step.lease, leases),
             Some(TxnOperation::Txn(nested)) => txn_leases(nested, leases),
             _ => {}
         }

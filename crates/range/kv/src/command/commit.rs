@@ -29,7 +29,7 @@
 use holdfast_model::{LogIndex, Revision, Span};
 use prost::Message;
 
-use super::Txn;
+use super::{IntervalDigest, Txn};
 use crate::ReadPoint;
 
 /// Maximum number of parts that a range stores.
@@ -54,7 +54,8 @@ pub struct Attempt {
 /// The compares and steps of a transaction that belong to one range.
 #[derive(Clone, PartialEq, Message)]
 pub struct TxnShare {
-    /// The compares and steps. It has no nested transactions, and compares only single keys.
+    /// The compares and steps. It has no nested transactions, and compares an interval only by its
+    /// digest.
     #[prost(message, required, tag = "1")]
     pub txn: Txn,
     /// For each step of `txn.success`, its index in the whole transaction.
@@ -81,6 +82,10 @@ pub struct Prepare {
     /// The range's share.
     #[prost(message, required, tag = "3")]
     pub share: TxnShare,
+    /// Whether the leader rejects it instead of proposing it if a compare seems to fail. The
+    /// coordinator then checks the compares without claims. Apply ignores this field.
+    #[prost(bool, tag = "4")]
+    pub may_be_refuted: bool,
 }
 
 /// Chooses the branch, runs the home's share, and stores the decision. Its outcome is
@@ -98,6 +103,11 @@ pub struct Decide {
     /// The vote of each part.
     #[prost(message, repeated, tag = "4")]
     pub votes: Vec<Vote>,
+    /// Whether an atomic read has found that the compares fail. There are no parts then, and no
+    /// decision is stored: the command only checks the guard and records the result in the session.
+    /// The votes have the points of that read, the home's first. Requires cluster version 7.
+    #[prost(bool, tag = "5")]
+    pub is_refuted: bool,
 }
 
 /// Runs a branch of a part and deletes the part. Its outcome is
@@ -125,6 +135,10 @@ pub struct Resolve {
     /// The position of the transaction's first key.
     #[prost(fixed64, tag = "2")]
     pub home: u64,
+    /// Whether it asks the coordinator to abort the attempt instead, because an older request waits
+    /// for its claims. Such a request is not proposed, except by earlier releases.
+    #[prost(bool, tag = "3")]
+    pub is_wound: bool,
 }
 
 /// Deletes decisions whose parts have all confirmed [`Finish`].
@@ -153,7 +167,7 @@ pub struct Replay {
 /// The response of a part to [`Prepare`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Vote {
-    /// Whether the part's compares hold.
+    /// Whether the part's compares hold, apart from those in `digests`.
     #[prost(bool, tag = "1")]
     pub holds: bool,
     /// The dry run of the branch for compares that hold.
@@ -165,6 +179,9 @@ pub struct Vote {
     /// The state on which the part runs.
     #[prost(message, required, tag = "4")]
     pub base: RangeReadPoint,
+    /// For each compare of a wide interval, the digest of the range's keys in it.
+    #[prost(message, repeated, tag = "5")]
+    pub digests: Vec<IntervalDigest>,
 }
 
 impl Vote {

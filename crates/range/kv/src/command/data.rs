@@ -45,6 +45,14 @@ pub struct Put {
     /// without its value. Requires cluster version 6.
     #[prost(bool, tag = "7")]
     pub returns_metadata: bool,
+    /// Whether `ttl_ms` applies only if the put creates the key. An existing key keeps its expiry
+    /// and lease. Requires cluster version 7.
+    #[prost(bool, tag = "8")]
+    pub is_initial_ttl: bool,
+    /// In a transaction across ranges: whether the lease is in another range, where a
+    /// [`LeaseStep`](super::LeaseStep) attaches the key. Requires cluster version 7.
+    #[prost(bool, tag = "9")]
+    pub has_remote_lease: bool,
     /// The condition; none means always.
     #[prost(oneof = "Condition", tags = "10, 11, 12")]
     pub condition: Option<Condition>,
@@ -94,4 +102,7 @@ pub struct Increment {
     /// Time to live in milliseconds of range time; 0 keeps the key's expiry.
     #[prost(uint64, tag = "3")]
     pub ttl_ms: u64,
+    /// Whether `ttl_ms` applies only if the increment creates the key. Requires cluster version 7.
+    #[prost(bool, tag = "4")]
+    pub is_initial_ttl: bool,
 }

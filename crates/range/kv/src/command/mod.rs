@@ -59,7 +59,7 @@ pub use etcd::{
     ETCD_DEPTH_MAX, EtcdCompare, EtcdDelete, EtcdKeys, EtcdOperation, EtcdOrder, EtcdPut,
     EtcdRange, EtcdSort, EtcdStep, EtcdTarget, EtcdTxn,
 };
-pub use lease::{LeaseGrant, LeaseRevoke, Renew};
+pub use lease::{EndSweep, LeaseAction, LeaseGrant, LeaseRevoke, LeaseStep, Renew, Repair};
 pub use lock::{
     LOCK_OWNER_BYTES_MAX, LOCK_SECRET_BYTES, LOCK_VALUE_BYTES_MAX, LOCK_WAITERS_MAX, LockAcquire,
     LockKeepAlive, LockRelease, lock_secret, owner_hash,
@@ -68,8 +68,8 @@ pub use range::{Compact, Configure, Expire, HistorySetting};
 pub use session::{SessionClose, SessionKeepAlive, SessionOpen};
 pub use split::{Split, SplitReplica};
 pub use transaction::{
-    Compare, CompareTarget, Comparison, Get, Grant, RangeRead, Txn, TxnOperation, TxnStep,
-    tag_position,
+    Compare, CompareTarget, Comparison, Get, Grant, IntervalDigest, RangeRead, Txn, TxnOperation,
+    TxnStep, replaced_keys, tag_position,
 };
 
 /// The newest apply version that this build knows. The apply version selects the semantics of
@@ -83,7 +83,7 @@ pub use transaction::{
 /// | 2 | the end of a session also discards a result with the sequence number 2^64 - 1 |
 /// | 3 | a range may split; a session records its range and does not store `WrongSpan` |
 /// | 4 | cross-range and bulk transactions; larger sessions; live data by arc; times of deletions |
-/// | 5 | locks become stale like leases; the latest changes of the leader are recorded |
+/// | 5 | stale locks; records of leaders; replacing an interval; leases on keys of other ranges |
 ///
 /// Terms of the table:
 /// * `WrongSpan` is the refusal of a key that belongs to another range.
@@ -118,6 +118,13 @@ pub(crate) const RUNS_APPLY_VERSION: u32 = 5;
 
 /// The first apply version in which a range stores the size of its leases and its history.
 pub(crate) const RETAINED_APPLY_VERSION: u32 = 5;
+
+/// The first apply version in which the deletion of an interval skips the keys that its transaction
+/// puts. All nodes then also honor [wounds](Resolve::is_wound).
+pub const REPLACING_APPLY_VERSION: u32 = 5;
+
+/// The first apply version in which a key can be attached to a lease of another range.
+pub const REMOTE_LEASES_APPLY_VERSION: u32 = 5;
 
 /// The bit of [`Command::epoch`] that marks a [recall](Command::recall_at): a retry that is never
 /// executed, and only returns the results that its session has stored. No range reaches such an
@@ -318,7 +325,7 @@ pub struct Item {
     #[prost(
         oneof = "Operation",
         tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, \
-                23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37"
+                23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39"
     )]
     pub operation: Option<Operation>,
 }
@@ -434,6 +441,12 @@ pub enum Operation {
     /// Rebuilds the results of a part.
     #[prost(message, tag = "37")]
     Replay(Box<Replay>),
+    /// Completes the sweep of a lease that has keys in other ranges.
+    #[prost(message, tag = "38")]
+    EndSweep(EndSweep),
+    /// Requests or completes a check of keys against their leases in other ranges.
+    #[prost(message, tag = "39")]
+    Repair(Repair),
 }
 
 impl Operation {
@@ -526,6 +539,8 @@ operation_from!(
     Resolve,
     Forget,
     Replay,
+    EndSweep,
+    Repair,
 );
 
 #[cfg(test)]

@@ -6,15 +6,16 @@
 //! *grant*: one acquisition of that lock, identified by its fencing token and its holder.
 
 use bytes::Bytes;
-use holdfast_model::{hashed_part, position};
+use holdfast_model::{KeysDigest, hashed_part, position};
 use prost::Message;
 
-use super::{Delete, DeleteRange, Increment, Put};
+use super::{Delete, DeleteRange, Increment, LeaseStep, Put};
 
 /// Runs `success` if all compares hold, else `failure`; all in one revision.
 ///
-/// Steps run in order and see what earlier steps wrote. A key is written at most once. If one step
-/// is refused, the whole transaction is, and nothing changes.
+/// Steps run in order and see what earlier steps wrote. A key is written at most once, so the
+/// deletion of an interval skips the keys that [later steps put](replaced_keys). If one step is
+/// refused, the whole transaction is, and nothing changes.
 #[derive(Clone, PartialEq, Message)]
 pub struct Txn {
     /// The compares; an empty list holds.
@@ -60,6 +61,38 @@ impl Txn {
         self.operations().any(|step| matches!(step, TxnOperation::Range(read) if read.covers_all))
     }
 
+    /// Whether it serves a snapshot scan; see [`RangeRead::is_snapshot`].
+    pub fn is_snapshot(&self) -> bool {
+        self.operations().any(|step| matches!(step, TxnOperation::Range(read) if read.is_snapshot))
+    }
+
+    /// Whether a branch deletes an interval, and then puts a key of it.
+    pub fn replaces_interval(&self) -> bool {
+        let replaces = |steps: &[TxnStep]| {
+            steps.iter().enumerate().any(|(index, step)| match &step.operation {
+                Some(TxnOperation::DeleteRange(DeleteRange { start, end, .. })) => {
+                    replaced_keys(&steps[index + 1..])
+                        .any(|key| start <= key && (end.is_empty() || key < end))
+                }
+                _ => false,
+            })
+        };
+        replaces(&self.success) || replaces(&self.failure)
+    }
+
+    /// Returns the puts of both branches that have a lease.
+    pub fn leased_puts(&self) -> impl Iterator<Item = &Put> {
+        self.operations().filter_map(|step| match step {
+            TxnOperation::Put(put) if put.lease != 0 => Some(put),
+            _ => None,
+        })
+    }
+
+    /// Whether it compares the digest of an interval.
+    pub fn compares_digest(&self) -> bool {
+        self.compares.iter().any(|compare| compare.digest().is_some())
+    }
+
     /// Whether a step of either branch may store something.
     pub fn stores(&self) -> bool {
         self.success.iter().chain(&self.failure).any(|step| match &step.operation {
@@ -79,14 +112,15 @@ pub struct Compare {
     /// The key, or the first key of the interval.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
-    /// First key after the interval; empty means the one key alone.
+    /// First key after the interval. Empty means the one key alone, or for a digest, that there is
+    /// no upper bound.
     #[prost(bytes = "bytes", tag = "2")]
     pub end: Bytes,
     /// The relation that must hold between the entry's field and the given value.
     #[prost(enumeration = "Comparison", tag = "3")]
     pub comparison: i32,
     /// The field to compare, and the value to compare it with.
-    #[prost(oneof = "CompareTarget", tags = "10, 11, 12, 13, 14, 15, 16")]
+    #[prost(oneof = "CompareTarget", tags = "10, 11, 12, 13, 14, 15, 16, 17")]
     pub target: Option<CompareTarget>,
 }
 
@@ -130,6 +164,31 @@ pub enum CompareTarget {
     /// the log entry that commits. Requires cluster version 6.
     #[prost(message, tag = "16")]
     Guard(Grant),
+    /// Not a field, but the keys and revisions of the whole interval, in all ranges (only `Equal`).
+    /// Requires cluster version 7.
+    #[prost(message, tag = "17")]
+    Digest(IntervalDigest),
+}
+
+/// The encoding of a [`KeysDigest`].
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct IntervalDigest {
+    #[prost(uint64, tag = "1")]
+    count: u64,
+    #[prost(fixed64, tag = "2")]
+    sum: u64,
+}
+
+impl From<KeysDigest> for IntervalDigest {
+    fn from(KeysDigest { count, sum }: KeysDigest) -> Self {
+        Self { count, sum }
+    }
+}
+
+impl From<IntervalDigest> for KeysDigest {
+    fn from(IntervalDigest { count, sum }: IntervalDigest) -> Self {
+        Self { count, sum }
+    }
 }
 
 /// One grant of the lock that the key of its compare names, or of a *slot*: a key with a lease that
@@ -154,6 +213,30 @@ impl Compare {
         Self { key: name, target: Some(CompareTarget::Guard(grant)), ..Self::default() }
     }
 
+    /// Returns the compare that requires `[start, end)` to have the keys of `digest`.
+    pub fn of_interval(start: Bytes, end: Bytes, digest: KeysDigest) -> Self {
+        let target = Some(CompareTarget::Digest(digest.into()));
+        Self { key: start, end, target, ..Self::default() }
+    }
+
+    /// Whether it refers to an interval instead of one key.
+    pub fn is_of_interval(&self) -> bool {
+        !self.end.is_empty() || self.digest().is_some()
+    }
+
+    /// Returns the digest that it requires of its interval, if any.
+    pub fn digest(&self) -> Option<KeysDigest> {
+        match self.target {
+            Some(CompareTarget::Digest(digest)) => Some(digest.into()),
+            _ => None,
+        }
+    }
+
+    /// Returns its digest if the interval is *wide*, so that every range has a portion of the keys.
+    pub fn wide_digest(&self) -> Option<KeysDigest> {
+        self.digest().filter(|_| tag_position(&self.key, &self.end).is_none())
+    }
+
     /// Returns the grant that it requires, if it is a guard.
     pub fn grant(&self) -> Option<Grant> {
         match self.target {
@@ -172,7 +255,7 @@ impl Compare {
 #[derive(Clone, PartialEq, Message)]
 pub struct TxnStep {
     /// The operation. Decodes to `None` if this build does not know it.
-    #[prost(oneof = "TxnOperation", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "TxnOperation", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub operation: Option<TxnOperation>,
 }
 
@@ -200,6 +283,9 @@ pub enum TxnOperation {
     /// Runs a nested transaction, in the same revision.
     #[prost(message, tag = "7")]
     Txn(Txn),
+    /// Connects a key with a lease, or separates them.
+    #[prost(message, tag = "8")]
+    Lease(LeaseStep),
 }
 
 impl From<TxnOperation> for TxnStep {
@@ -235,6 +321,30 @@ pub struct RangeRead {
     /// Requires cluster version 6.
     #[prost(bool, tag = "5")]
     pub covers_all: bool,
+    /// Whether it returns no entries, and only makes the interval stand still for a snapshot. The
+    /// points of the votes then show all keys of the interval at one moment. Requires cluster
+    /// version 7.
+    #[prost(bool, tag = "6")]
+    pub is_snapshot: bool,
+}
+
+/// Returns the keys that the `later` steps of a branch put without reading or keeping anything of
+/// their current entries. An earlier deletion of an interval skips them.
+pub fn replaced_keys(later: &[TxnStep]) -> impl Iterator<Item = &Bytes> {
+    later.iter().enumerate().filter_map(|(index, step)| {
+        let Some(TxnOperation::Put(put)) = &step.operation else { return None };
+        let key = &put.key;
+        let reads_key = |step: &TxnStep| match &step.operation {
+            Some(TxnOperation::Get(get)) => get.key == key,
+            Some(TxnOperation::Range(RangeRead { start, end, .. })) => {
+                start <= key && (end.is_empty() || key < end)
+            }
+            Some(TxnOperation::Txn(_)) => true,
+            _ => false,
+        };
+        let is_blind = !put.keeps_expiry && !put.is_initial_ttl;
+        (is_blind && !later[..index].iter().any(reads_key)).then_some(key)
+    })
 }
 
 /// Returns the position of all keys of `[start, end)`, if they begin with the same text up to the

@@ -329,6 +329,9 @@ impl Reader {
                 return Ok(None);
             };
             last = id;
+            if record.has_ended {
+                continue;
+            }
             // A copy, which does not keep the block in memory.
             let owner = Bytes::copy_from_slice(&record.owner);
             page.bytes += owner.len() + RECORD_BYTES;

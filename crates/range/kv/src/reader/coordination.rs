@@ -8,7 +8,9 @@
 //! record that ties a key or lock to a lease. A read fails if the range splits meanwhile, which
 //! increases its *epoch*.
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use holdfast_lsm::{Cached, Family, StateView};
@@ -17,7 +19,7 @@ use holdfast_model::{LeaseId, Span};
 
 use super::{Reader, newest};
 use crate::apply::state_of;
-use crate::command::TRANSACTIONS_APPLY_VERSION;
+use crate::command::{REMOTE_LEASES_APPLY_VERSION, TRANSACTIONS_APPLY_VERSION};
 use crate::records::{
     Attachment, LeaseRecord, LockRecord, attachment_from_key, attachment_key, attachments_of,
     decode_record, lease_key,
@@ -37,6 +39,8 @@ pub struct LeaseInfo {
     /// Whether it can no longer be renewed, because a restore or a recovery may have rolled back
     /// its keys.
     pub is_stale: bool,
+    /// Whether it has ended, and remains only until its keys in other ranges are deleted.
+    pub has_ended: bool,
 }
 
 impl Reader {
@@ -47,6 +51,20 @@ impl Reader {
     /// [`Error::MalformedRecord`].
     pub fn lease(&self, id: LeaseId) -> Result<Option<LeaseInfo>> {
         self.read_own_lease(id, || self.read_lease(&self.engine.view(), id))
+    }
+
+    /// Returns the leases whose keys in other ranges have to be examined.
+    pub fn sweeps(&self) -> Arc<BTreeSet<LeaseId>> {
+        self.shared.metadata.load().transactions.sweeps.clone()
+    }
+
+    /// Returns the floor of the [repair](crate::command::Repair) that the range needs now, if any.
+    pub fn repair_due(&self) -> Option<u64> {
+        let metadata = self.shared.metadata.load();
+        let config =
+            metadata.config.filter(|it| it.apply_version >= REMOTE_LEASES_APPLY_VERSION)?;
+        let backup = &metadata.backup;
+        backup.repair_due().filter(|_| config.span != Span::ALL && !backup.is_suspended)
     }
 
     /// Returns a lease and its keys, as of one moment. The list ends early once it exceeds
@@ -183,14 +201,15 @@ impl Reader {
     }
 
     fn lease_info(&self, id: LeaseId, record: &LeaseRecord) -> LeaseInfo {
-        let LeaseRecord { ttl_ms, expires_at_ms, attached, .. } = *record;
+        let LeaseRecord { ttl_ms, attached, has_ended, .. } = *record;
         let backup = &self.shared.metadata.load().backup;
-        let expires_at_ms = backup.lease_expiry_ms(expires_at_ms, ttl_ms);
+        let expires_at_ms = backup.lease_expiry_ms(record);
         LeaseInfo {
             id,
             ttl_ms,
             expires_at_ms,
             attached,
+            has_ended,
             is_stale: backup.is_stale(record.generation),
         }
     }

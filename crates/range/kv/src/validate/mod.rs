@@ -22,7 +22,7 @@ pub(crate) use split::split;
 use crate::command::{
     Command, CompareTarget, Comparison, Condition, DeleteRange, Increment, LOCK_OWNER_BYTES_MAX,
     LOCK_VALUE_BYTES_MAX, LockAcquire, Operation, Put, SessionTag, Txn, TxnOperation, TxnShare,
-    TxnStep,
+    TxnStep, replaced_keys,
 };
 
 /// Deepest nesting of transactions.
@@ -212,6 +212,8 @@ impl Limits {
             | Operation::Finish(_)
             | Operation::Resolve(_)
             | Operation::Forget(_)
+            | Operation::EndSweep(_)
+            | Operation::Repair(_)
             | Operation::Noop(()) => Ok(()),
         }
     }
@@ -320,7 +322,9 @@ impl Limits {
     fn txn_at_depth(&self, txn: &Txn, depth: usize, operations: &mut usize) -> ValidationResult {
         at_most("transaction nesting depth", TXN_DEPTH_MAX, depth)?;
         let compares = txn.compares.len() - usize::from(txn.guard().is_some());
-        *operations += compares + txn.success.len() + txn.failure.len();
+        // The cluster adds the steps on leases itself.
+        let added = txn.operations().filter(|step| matches!(step, TxnOperation::Lease(_))).count();
+        *operations += compares + txn.success.len() + txn.failure.len() - added;
         at_most(
             "number of operations in the transaction",
             self.transaction_operations_max,
@@ -330,8 +334,10 @@ impl Limits {
             if compare.grant().is_some() && (index > 0 || depth > 1 || !compare.end.is_empty()) {
                 return violation("a transaction can have only one guard, as its first compare");
             }
-            self.existing_key(&compare.key)?;
-            if !compare.end.is_empty() {
+            if compare.digest().is_none() {
+                self.existing_key(&compare.key)?;
+            }
+            if compare.is_of_interval() {
                 self.interval(&compare.key, &compare.end)?;
             }
             match (&compare.target, Comparison::try_from(compare.comparison)) {
@@ -340,8 +346,16 @@ impl Limits {
                 (Some(CompareTarget::Exists(_)), Ok(Comparison::Greater | Comparison::Less)) => {
                     return violation("existence can only be compared with equal or not equal");
                 }
+                (Some(CompareTarget::Digest(_)), Ok(operator)) if operator != Comparison::Equal => {
+                    return violation("the keys of an interval can only be compared with equal");
+                }
                 _ => {}
             }
+        }
+        let counts = txn.compares.iter().filter_map(|compare| Some(compare.digest()?.count));
+        let (keys, keys_max) = (counts.fold(0, u64::saturating_add), limits::RANGE_DELETE_KEYS_MAX);
+        if keys > keys_max as u64 {
+            return too_large("number of keys in compared intervals", keys_max as u64, keys);
         }
         for step in txn.success.iter().chain(&txn.failure) {
             self.step(step, depth, operations)?;
@@ -362,6 +376,7 @@ impl Limits {
             Some(TxnOperation::DeleteRange(delete)) => self.interval(&delete.start, &delete.end),
             Some(TxnOperation::Increment(increment)) => self.increment(increment),
             Some(TxnOperation::Txn(txn)) => self.txn_at_depth(txn, depth + 1, operations),
+            Some(TxnOperation::Lease(step)) => lease(step.lease),
         }
     }
 }
@@ -372,7 +387,7 @@ pub(crate) fn share_shape(share: &TxnShare) -> Result<(), &'static str> {
     if (txn.success.len(), txn.failure.len()) != (success_steps.len(), failure_steps.len()) {
         return Err("each step of a share needs its index in the transaction");
     }
-    if txn.compares.iter().any(|compare| !compare.end.is_empty())
+    if txn.compares.iter().any(|compare| compare.is_of_interval() && compare.digest().is_none())
         || txn.operations().any(|operation| matches!(operation, TxnOperation::Txn(_)))
     {
         return Err("a transaction across ranges cannot be nested or compare an interval");
@@ -385,43 +400,49 @@ struct Write<'a> {
     start: &'a [u8],
     end: Option<&'a [u8]>,
     stores: bool,
+    /// The keys that the deletion of an interval skips.
+    skipped: Vec<&'a Bytes>,
 }
 
-impl Write<'_> {
-    /// Whether both affect the same key, and one of them stores it.
+impl<'a> Write<'a> {
+    fn of_key(key: &'a [u8], stores: bool) -> Self {
+        Self { start: key, end: None, stores, skipped: Vec::new() }
+    }
+
+    /// Whether this and the later write `other` affect the same key, and one of them stores it.
     fn collides(&self, other: &Write<'_>) -> bool {
         let reaches = |a: &Write<'_>, b: &Write<'_>| match a.end {
             None => a.start >= b.start,
             Some([]) => true,
             Some(end) => end > b.start,
         };
-        (self.stores || other.stores) && reaches(self, other) && reaches(other, self)
+        (self.stores || other.stores)
+            && reaches(self, other)
+            && reaches(other, self)
+            && !self.skipped.iter().any(|key| **key == *other.start)
     }
 }
 
 /// Returns the writes of a branch. Fails if two of them collide.
 fn writes_of(steps: &[TxnStep]) -> Result<Vec<Write<'_>>, Invalid> {
     let mut writes: Vec<Write<'_>> = Vec::new();
-    for step in steps {
+    for (index, step) in steps.iter().enumerate() {
         let added = match &step.operation {
-            Some(TxnOperation::Put(put)) => {
-                vec![Write { start: &put.key, end: None, stores: true }]
-            }
-            Some(TxnOperation::Increment(increment)) => {
-                vec![Write { start: &increment.key, end: None, stores: true }]
-            }
-            Some(TxnOperation::Delete(delete)) => {
-                vec![Write { start: &delete.key, end: None, stores: false }]
-            }
+            Some(TxnOperation::Put(put)) => vec![Write::of_key(&put.key, true)],
+            Some(TxnOperation::Increment(increment)) => vec![Write::of_key(&increment.key, true)],
+            Some(TxnOperation::Delete(delete)) => vec![Write::of_key(&delete.key, false)],
             Some(TxnOperation::DeleteRange(DeleteRange { start, end, .. })) => {
-                vec![Write { start, end: Some(end), stores: false }]
+                let skipped = replaced_keys(&steps[index + 1..]).collect();
+                vec![Write { start, end: Some(end), stores: false, skipped }]
             }
             Some(TxnOperation::Txn(txn)) => {
                 let mut both = writes_of(&txn.success)?;
                 both.extend(writes_of(&txn.failure)?);
                 both
             }
-            Some(TxnOperation::Get(_) | TxnOperation::Range(_)) | None => Vec::new(),
+            Some(TxnOperation::Get(_) | TxnOperation::Range(_) | TxnOperation::Lease(_)) | None => {
+                Vec::new()
+            }
         };
         if added.iter().any(|a| writes.iter().any(|w| w.collides(a))) {
             return Err(Invalid::DuplicateKey);

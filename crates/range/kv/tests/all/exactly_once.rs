@@ -18,7 +18,7 @@ fn open(world: &mut World, client: u128) {
 }
 
 fn increment() -> Increment {
-    Increment { key: "n".into(), delta: 1, ttl_ms: 0 }
+    Increment { key: "n".into(), delta: 1, ..Increment::default() }
 }
 
 /// The operation that a client sends under number `seq`.

@@ -58,7 +58,7 @@ fn operations() -> Vec<(&'static str, Operation)> {
         condition: Some(Condition::IfValue(bytes(b"old"))),
     };
     let delete_range = DeleteRange { start: bytes(b"a"), end: bytes(b"b"), return_previous: true };
-    let increment = Increment { key: bytes(b"n"), delta: -3, ttl_ms: 1_000 };
+    let increment = Increment { key: bytes(b"n"), delta: -3, ttl_ms: 1_000, is_initial_ttl: false };
     let txn = transaction(&put, &delete, &delete_range, &increment);
     let client = Bytes::copy_from_slice(&ClientId(0x0102_0304).to_bytes());
     let lock = LockAcquire {

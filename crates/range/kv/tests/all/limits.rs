@@ -176,7 +176,8 @@ fn a_transaction_writes_a_key_at_most_once() {
     refused(in_txn(vec![remove("", ""), store("x")]), twice);
     accepted(in_txn(vec![remove("a", "b"), store("b")]));
     accepted(in_txn(vec![remove("a", "c"), remove("b", "d")]));
-    let add = TxnOperation::Increment(Increment { key: "a".into(), delta: 1, ttl_ms: 0 });
+    let add =
+        TxnOperation::Increment(Increment { key: "a".into(), delta: 1, ..Increment::default() });
     refused(in_txn(vec![add.clone(), store("a")]), twice);
     let either = Txn {
         success: steps(vec![store("a")]),

@@ -165,7 +165,7 @@ fn operation() -> impl Strategy<Value = Operation> {
             Operation::Delete(Delete { key, return_previous: true, condition })
         }),
         2 => (key(), -2..3i64).prop_map(|(key, delta)| {
-            Operation::Increment(Increment { key, delta, ttl_ms: 0 })
+            Operation::Increment(Increment { key, delta, ..Increment::default() })
         }),
         1 => (key(), key()).prop_map(|(start, end)| {
             Operation::DeleteRange(DeleteRange { start, end, return_previous: false })

@@ -183,7 +183,12 @@ fn put() -> impl Strategy<Value = Put> {
 
 fn increment() -> impl Strategy<Value = Increment> {
     let ttl_ms = prop_oneof![2 => Just(0), 1 => ttl()];
-    (key(), -3..3i64, ttl_ms).prop_map(|(key, delta, ttl_ms)| Increment { key, delta, ttl_ms })
+    (key(), -3..3i64, ttl_ms).prop_map(|(key, delta, ttl_ms)| Increment {
+        key,
+        delta,
+        ttl_ms,
+        is_initial_ttl: false,
+    })
 }
 
 fn txn() -> impl Strategy<Value = Txn> {

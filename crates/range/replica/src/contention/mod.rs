@@ -1,44 +1,59 @@
 //! Queues the requests that conflict with unfinished transactions across ranges (shards).
 //!
 //! Such a transaction uses two-phase commit. Its terms:
-//! * An *attempt* is one try to commit it. Attempts are ordered by age.
+//! * An *attempt* is one try to commit it. All attempts of a request have the same *age*.
 //! * `Prepare` stores a *part*, the transaction's share of one range. The part has *claims*, or
 //!   locks, on its keys until `Finish` applies or discards it.
 //! * `Decide` commits the attempt in its *home*, the range of its first key, and stores the
 //!   *decision* (commit record) there.
-//! * An attempt that *gives way* is aborted in favour of another request.
+//! * An attempt that *gives way* is aborted, and its coordinator starts another.
 //!
-//! For example, attempt 9 has a claim on key `k` when two puts of `k` arrive. Apply would refuse
-//! them, so they wait in the queue of attempt 9, outside the log. Once `Finish` is applied, they
-//! are proposed in order. A `Prepare` of `k` waits there too if it is older than attempt 9, and
-//! otherwise gives way.
+//! Reads, writes and attempts follow one rule, *wound-wait*: the oldest request goes first.
+//! * A request waits in the queue while a part has claimed its keys.
+//! * A `Prepare` also waits for the older requests in the queue that need its keys.
+//! * A request that waits for a younger attempt *wounds* it: it asks its coordinator to abort it.
+//!
+//! For example, attempt 9 has a claim on key `k` when a put of `k` arrives, and then a `Prepare` of
+//! the older attempt 7. Both wait outside the log, and attempt 7 wounds attempt 9. That aborts
+//! unless it has already proposed `Decide`. After its `Finish`, both requests are proposed.
 //!
 //! Apply decides which commands conflict; this module only keeps them out of the log until they can
 //! succeed. Its state is in memory, and a new leader starts without it.
 //!
 //! Invariants:
-//! * The requests that wait for one attempt continue one by one, in their order of arrival.
-//! * An attempt waits only for younger attempts (wait-die), so there is no deadlock.
+//! * A request waits only for an older one, or for an attempt that it has wounded. So there is no
+//!   deadlock, and the oldest request cannot starve.
+//! * The requests that wait for the same obstacle continue one by one, in their order of arrival.
 //! * A request that gives up while it waits has changed nothing.
+//!
+//! Source: Rosenkrantz, Stearns and Lewis, 1978. The model is in `tests/models`.
 
-mod commands;
+mod attempts;
 mod holds;
+mod queue;
 mod reads;
 mod waiter;
+mod writes;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use holdfast_env::lock::Mutex;
-use holdfast_kv::command::Attempt;
+use holdfast_kv::command::{Attempt, Resolve};
 use holdfast_kv::{Claims, Reader};
+use holdfast_model::KeyspaceId;
 use holdfast_runtime::Deadline;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 
-pub use self::commands::{AuthRecheck, ClaimWaitResult};
+pub use self::attempts::Reservation;
 pub use self::holds::DecisionHold;
+use self::queue::{Holder, Queue};
 pub use self::reads::ClaimWait;
+pub use self::writes::{AuthRecheck, ClaimWaitResult};
+
+/// Sends a wound to the coordinator of an attempt in a keyspace, without waiting for the response.
+pub type WoundSender = Box<dyn Fn(KeyspaceId, Resolve) + Send + Sync>;
 
 /// The requests of one replica that contend for keys.
 #[derive(Default)]
@@ -47,6 +62,7 @@ pub(crate) struct Contention {
     state: Mutex<State>,
     /// Notified when an activity, a part or a decision ends.
     changed: Notify,
+    send_wound: OnceLock<WoundSender>,
 }
 
 #[derive(Default)]
@@ -55,15 +71,7 @@ struct State {
     last_ticket: u64,
     /// By ticket.
     activities: BTreeMap<u64, Activity>,
-    /// The waiting requests to which a `Prepare` gives way, by ticket.
-    queued: BTreeMap<u64, PriorityWaiter>,
-    /// The size of all waiting requests.
-    waiting_bytes: usize,
-    /// The queue of requests for each attempt. When the attempt ends, its semaphore gets one
-    /// permit, which each request passes to the next.
-    queues: BTreeMap<u64, Arc<Semaphore>>,
-    /// The latest attempts that were aborted before they had a part here.
-    aborted: VecDeque<u64>,
+    queue: Queue,
     /// The stored decisions whose parts have all finished.
     finished: BTreeSet<u64>,
     /// A split waits for all parts to finish. This is the time limit of that wait if it has last
@@ -74,24 +82,14 @@ struct State {
 /// Something in progress that attempts, cuts or splits have to respect. A *cut* takes a consistent
 /// state of all ranges (shards), and a *split* divides one range in two.
 enum Activity {
-    /// A `Prepare` is in flight.
-    Prepare(Attempt, Arc<Claims>),
+    /// A `Prepare` is in flight, with the position of its home.
+    Prepare(Attempt, u64, Arc<Claims>),
     /// A `Decide` is in flight.
     Decide,
     /// A cut holds back `Decide`s, at most until then, so that it has no partial transaction.
     CutHold(Deadline),
     /// A split makes `Prepare`s give way.
     Split,
-}
-
-/// A waiting request that has priority over conflicting `Prepare`s.
-struct PriorityWaiter {
-    claims: Arc<Claims>,
-    /// `None` for a read or a write, which sorts before all attempts.
-    attempt: Option<Attempt>,
-    /// Set for a read or write that has had to wait repeatedly: the time until which even the
-    /// `Prepare`s of other keys give way, so that it does not starve.
-    starving_until: Option<Deadline>,
 }
 
 /// Keeps an [`Activity`] listed until it is dropped.
@@ -105,14 +103,9 @@ impl Contention {
     /// Wakes the requests that wait for attempts which have ended.
     pub(crate) fn release(&self, reader: &Reader) {
         let mut state = self.state.lock();
-        let mut queues = std::mem::take(&mut state.queues);
-        queues.retain(|attempt, queue| {
-            assert_eq!(queue.available_permits(), 0, "a queue gets one permit, when it is removed");
-            let has_claims = state.has_claims(*attempt, reader);
-            queue.add_permits(usize::from(!has_claims));
-            has_claims
-        });
-        state.queues = queues;
+        let mut holders: BTreeSet<u64> = state.preparing().map(|held| held.attempt.id).collect();
+        holders.extend(reader.parts().iter().map(|part| part.attempt.id));
+        state.queue.release_attempts(&holders);
         drop(state);
         self.changed.notify_waiters();
     }
@@ -146,20 +139,17 @@ impl Contention {
 }
 
 impl State {
-    fn preparing(&self) -> impl Iterator<Item = (Attempt, &Claims)> {
+    fn preparing(&self) -> impl Iterator<Item = Holder<'_>> {
         self.activities.values().filter_map(|activity| match activity {
-            Activity::Prepare(attempt, claims) => Some((*attempt, &**claims)),
+            Activity::Prepare(attempt, home, claims) => {
+                Some(Holder { attempt: *attempt, home: *home, claims })
+            }
             _ => None,
         })
     }
 
     fn is_splitting(&self) -> bool {
         self.activities.values().any(|activity| matches!(activity, Activity::Split))
-    }
-
-    /// Whether a part of the attempt `id` is stored or in flight.
-    fn has_claims(&self, id: u64, reader: &Reader) -> bool {
-        reader.parts().contains(id) || self.preparing().any(|(attempt, _)| attempt.id == id)
     }
 }
 

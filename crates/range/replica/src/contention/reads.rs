@@ -8,10 +8,9 @@
 //! reads the new `a`. If it now reads `b` before range 2 has applied `Finish`, it would get the old
 //! value. So that read waits until the claim on `b` is gone.
 //!
-//! New transactions could claim `b` again and again, and starve the read. So after two waits the
-//! read is *queued*: it must run at the leader, where it has priority over conflicting `Prepare`s.
+//! New transactions could claim `b` again and again, and starve the read. Only the leader's queue
+//! holds back younger `Prepare`s, so a follower that meets new claims sends the read there.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::poll_immediate;
@@ -20,12 +19,10 @@ use holdfast_kv::{Claims, PreparedPart, ReadPoint};
 use holdfast_runtime::{BoxFuture, Deadline, spawn, stall_point};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::queue::Holder;
 use super::waiter::{WaitError, Waiter};
 use crate::error::ReadError;
 use crate::replica::Replica;
-
-/// Number of waits after which a read queues at the leader, where it has priority over `Prepare`s.
-const UNQUEUED_WAITS_MAX: usize = 2;
 
 /// The claims for which a read waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,8 +51,8 @@ impl Replica {
     ) -> BoxFuture<'a, Result<ReadPoint, ReadError>> {
         let replica = self.clone();
         let mut wait: BoxFuture<'static, _> = Box::pin(async move {
-            let mut waiter = Waiter::new(&replica.inner, deadline);
-            let point = replica.await_claims(&mut waiter, Arc::new(claims), mode).await;
+            let mut waiter = Waiter::new(&replica.inner, None, claims, 0, deadline);
+            let point = replica.await_claims(&mut waiter, mode).await;
             (point, waiter.waited)
         });
         Box::pin(async move {
@@ -75,7 +72,6 @@ impl Replica {
     async fn await_claims(
         &self,
         waiter: &mut Waiter<'_>,
-        claims: Arc<Claims>,
         mode: ClaimWait,
     ) -> Result<ReadPoint, ReadError> {
         // `holders` are the IDs of the commit attempts whose parts block the read.
@@ -93,7 +89,8 @@ impl Replica {
                     || part.claims.is_overdue(point.clock_ms)
             };
             holders = parts.map_or_else(Vec::new, |parts| {
-                parts.conflicting(&claims).filter(is_awaited).map(|part| part.attempt.id).collect()
+                let awaited = parts.conflicting(&waiter.claims).filter(is_awaited);
+                awaited.map(|part| part.attempt.id).collect()
             });
             // `defect!` is true only if a test enables a seeded bug, in which a read ignores later
             // claims, or all claims.
@@ -103,16 +100,14 @@ impl Replica {
             {
                 return Ok(point);
             }
-            let is_queued = rounds >= UNQUEUED_WAITS_MAX;
-            if is_queued && !self.is_leader() {
+            if rounds > 1 && !self.is_leader() {
                 return Err(ReadError::NotLeader { leader: self.leader().leader });
             }
-            for &holder in &holders {
-                // Enters the holder's wait queue, with a payload of 0 bytes. If `is_queued`,
-                // `Prepare`s that conflict with `claims` are rejected in favour of this read.
-                waiter.join(holder, 0, is_queued.then(|| (claims.clone(), None)))?;
-                // `wait` returns true at the head of the queue, and false after a timeout.
-                while !waiter.wait().await? {}
+            let state = &self.inner.progress.contention.state;
+            waiter.enter(&mut state.lock())?;
+            let is_holder = |_: &Claims, it: Holder<'_>| holders.contains(&it.attempt.id);
+            while waiter.queue_behind_claims(&mut state.lock(), is_holder)?.is_some() {
+                waiter.wait().await?;
             }
             rounds += 1;
             // For simulations, `sometimes!` records a rare state, and `stall_point` may pause the

@@ -1,58 +1,57 @@
-//! One request that waits for a *claim*, the key lock of a transaction across ranges (shards).
+//! One request that waits for *claims*, the key locks of transactions across ranges (shards).
 //!
 //! An *attempt* is one run of a transaction's two-phase commit, whose `Prepare` command takes the
-//! claims. Each attempt with claims has a FIFO queue, which is a semaphore without permits. When
-//! the attempt ends, the semaphore gets one permit. The request at the head takes it, proposes its
-//! command, and then releases it to the next, which preserves their order.
+//! claims. A [`Waiter`] finds the next *obstacle* of its request, wounds it if it is a younger
+//! attempt, and waits in the replica's [`Queue`](super::queue::Queue) until it is gone.
 
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_kv::Claims;
-use holdfast_kv::command::Attempt;
+use holdfast_kv::command::{Attempt, Resolve};
+use holdfast_kv::{Claims, PreparedParts};
+use holdfast_model::millis;
 use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{BoxFuture, Deadline, timeout};
-use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{AcquireError, Notify, OwnedSemaphorePermit};
 
-use super::PriorityWaiter;
+use super::State;
+use super::queue::{Holder, Obstacle, Rank};
 use crate::leadership::ReplicationState;
-use crate::options::READS_WAITING_MAX;
 use crate::replica::ReplicaState;
 
 /// Interval at which a waiting request checks whether it still has a reason to wait here.
 pub(super) const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Maximum size of the requests that wait for the claims of one replica, bytes.
-const WAITING_BYTES_MAX: usize = 64 << 20;
-/// The smallest size that a request is counted with, which bounds the number of requests.
-const REQUEST_BYTES_MIN: usize = WAITING_BYTES_MAX / READS_WAITING_MAX;
-/// Number of waits after which a read or a write briefly has priority over all `Prepare`s. Some
-/// claims depend on the TTLs and leases of keys, and are known only once a `Prepare` is applied, so
-/// they could otherwise starve the request.
-const STARVING_WAITS: usize = 4;
 
 type Acquire = BoxFuture<'static, Result<OwnedSemaphorePermit, AcquireError>>;
 
 /// A request that may have to wait. Dropping it leaves the queue.
 pub(super) struct Waiter<'a> {
     /// The state of the replica.
-    inner: &'a ReplicaState,
-    deadline: Deadline,
-    /// Its sequence number (*ticket*) and its size, from the first wait on.
-    admitted: Option<(u64, usize)>,
-    /// The attempt for which it waits, and the pending acquisition of that queue's permit.
-    acquire: Option<(u64, Acquire)>,
-    /// The permit of its last queue. The requests behind it wait until this is dropped.
+    pub(super) inner: &'a ReplicaState,
+    pub(super) deadline: Deadline,
+    pub(super) rank: Rank,
+    /// The claims that the request needs.
+    pub(super) claims: Arc<Claims>,
+    /// The size of the request.
+    bytes: usize,
+    /// Notified if its attempt is aborted.
+    pub(super) abort: Arc<Notify>,
+    /// The obstacle for which it waits, and the pending acquisition of that semaphore's permit.
+    acquire: Option<(Obstacle, Acquire)>,
+    /// The permit of its last obstacle. The requests behind it wait until this is dropped.
     permit: Option<OwnedSemaphorePermit>,
-    /// The number of attempts that have ended while it waited for them.
-    pub(super) waits: usize,
+    /// The wounds that are sent before it waits, because the state is locked until then.
+    wounds: Vec<Resolve>,
+    /// Whether it has waited for any obstacle, and for how long.
+    pub(super) has_waited: bool,
     pub(super) waited: Duration,
 }
 
 /// The reason why a request stops waiting.
 pub(super) enum WaitError {
-    /// The waiting requests have reached [`WAITING_BYTES_MAX`].
+    /// The queue has reached its limit.
     Full,
     Deadline,
     /// The replica is not keeping up with a leader, so it may not learn of the end of the claim.
@@ -61,67 +60,122 @@ pub(super) enum WaitError {
 }
 
 impl<'a> Waiter<'a> {
-    pub(super) fn new(inner: &'a ReplicaState, deadline: Deadline) -> Self {
-        let waited = Duration::ZERO;
-        Self { inner, deadline, admitted: None, acquire: None, permit: None, waits: 0, waited }
+    /// Ranks a request of `bytes` bytes by the age of its `attempt`, or else by the present time.
+    pub(super) fn new(
+        inner: &'a ReplicaState,
+        attempt: Option<Attempt>,
+        claims: Claims,
+        bytes: usize,
+        deadline: Deadline,
+    ) -> Self {
+        let plain = || (millis(inner.leadership.wall()), u64::MAX);
+        let (age_ms, attempt) = attempt.map_or_else(plain, |own| (own.age_ms, own.id));
+        let mut state = inner.progress.contention.state.lock();
+        state.last_ticket += 1;
+        Self {
+            inner,
+            deadline,
+            rank: Rank { age_ms, attempt, ticket: state.last_ticket },
+            claims: Arc::new(claims),
+            bytes,
+            abort: Arc::default(),
+            acquire: None,
+            permit: None,
+            wounds: Vec::new(),
+            has_waited: false,
+            waited: Duration::ZERO,
+        }
     }
 
-    /// Joins the queue of the attempt `holder`, unless it is there already. `priority` has the
-    /// claims that this request needs, and its own attempt if it is a transaction. New `Prepare`s
-    /// that conflict with these claims are then rejected, so that they cannot overtake it. A
-    /// transaction has this priority only over younger attempts.
-    pub(super) fn join(
-        &mut self,
-        holder: u64,
-        bytes: usize,
-        priority: Option<(Arc<Claims>, Option<Attempt>)>,
-    ) -> Result<(), WaitError> {
-        if self.acquire.as_ref().is_some_and(|(awaited, _)| *awaited == holder) {
-            return Ok(());
-        }
+    /// Enters the queue, so that no younger `Prepare` overtakes this request.
+    pub(super) fn enter(&self, state: &mut State) -> Result<(), WaitError> {
+        let has_entered = state.queue.enter(self.rank, &self.claims, self.bytes, &self.abort);
+        if has_entered { Ok(()) } else { Err(WaitError::Full) }
+    }
+
+    /// Enters the queue after apply has refused the request for the claims of `holder`.
+    pub(super) fn enter_after_refusal(&self, holder: u64) -> Result<(), WaitError> {
         let mut state = self.inner.progress.contention.state.lock();
-        if self.admitted.is_none() {
-            let bytes = bytes.max(REQUEST_BYTES_MIN);
-            if state.waiting_bytes + bytes > WAITING_BYTES_MAX {
-                return Err(WaitError::Full);
-            }
-            state.waiting_bytes += bytes;
-            state.last_ticket += 1;
-            self.admitted = Some((state.last_ticket, bytes));
+        self.enter(&mut state)?;
+        if !self.inner.reader.parts().contains(holder) {
+            // The part is gone already, and may have had any key.
+            state.queue.inherit(self.rank, &Claims::reading(&[], &[Default::default()]));
         }
-        if let (Some((ticket, _)), Some((claims, attempt))) = (self.admitted, priority) {
-            let is_starving = attempt.is_none() && self.waits >= STARVING_WAITS;
-            let starving_until = is_starving.then(|| Deadline::after(RECHECK_INTERVAL));
-            state.queued.insert(ticket, PriorityWaiter { claims, attempt, starving_until });
-        }
-        let queue = if state.has_claims(holder, &self.inner.reader) {
-            state.queues.entry(holder).or_insert_with(|| Semaphore::new(0).into()).clone()
-        } else {
-            Arc::new(Semaphore::new(1))
-        };
-        self.acquire = Some((holder, Box::pin(queue.acquire_owned())));
         Ok(())
     }
 
-    /// Waits to reach the head of the queue. Returns false after [`RECHECK_INTERVAL`], and stays
-    /// queued then.
+    /// Queues the request behind the youngest older request that conflicts with it. Returns whether
+    /// there is one.
+    pub(super) fn queue_behind_older(&mut self, state: &mut State) -> Result<bool, WaitError> {
+        let Some(ahead) = state.queue.ahead_of(self.rank, &self.claims) else { return Ok(false) };
+        self.enter(state)?;
+        self.join(state, Obstacle::Request(ahead));
+        Ok(true)
+    }
+
+    /// Queues the request behind the oldest attempt that `is_obstacle`, and returns it. If that
+    /// attempt is younger than the request, all of them are wounded.
+    pub(super) fn queue_behind_claims(
+        &mut self,
+        state: &mut State,
+        is_obstacle: impl Fn(&Claims, Holder<'_>) -> bool,
+    ) -> Result<Option<Attempt>, WaitError> {
+        // Loaded while the state is locked, so that the release of a part cannot be missed.
+        let parts: Arc<PreparedParts> = self.inner.reader.parts();
+        let stored = parts.iter().map(Holder::from);
+        // An attempt that is both stored and in flight is listed twice, which does no harm.
+        let holders: Vec<_> = stored
+            .chain(state.preparing())
+            .filter(|holder| is_obstacle(&self.claims, *holder))
+            .map(|holder| (holder.attempt, holder.home))
+            .collect();
+        let Some(&(oldest, _)) = holders.iter().min() else { return Ok(None) };
+        self.enter(state)?;
+        if self.rank.precedes(oldest) && self.inner.leadership.is_leader() {
+            for (attempt, home) in holders {
+                if let Some(part) = parts.get(attempt.id) {
+                    state.queue.inherit(self.rank, &part.claims);
+                }
+                self.wounds.extend(state.queue.wound(attempt.id, home));
+            }
+        }
+        self.join(state, Obstacle::Attempt(oldest.id));
+        Ok(Some(oldest))
+    }
+
+    /// Waits until the obstacle is gone. Returns false, and stays queued, after
+    /// [`RECHECK_INTERVAL`] or if the request's attempt is aborted.
     pub(super) async fn wait(&mut self) -> Result<bool, WaitError> {
-        let Some((holder, mut acquire)) = self.acquire.take() else { return Ok(true) };
+        for wound in self.wounds.drain(..) {
+            let send = self.inner.progress.contention.send_wound.get();
+            if let Some((send, config)) = send.zip(self.inner.reader.range_config()) {
+                send(config.keyspace, wound);
+            }
+        }
+        let Some((obstacle, mut acquire)) = self.acquire.take() else { return Ok(true) };
         // Attributes this time to the claim in the request's latency breakdown.
         let _wait = stages::wait(Stage::Claim);
         let began = self.inner.clock.monotonic();
         let limit = RECHECK_INTERVAL.min(self.deadline.remaining());
-        let permit = self.keeping_order(timeout(limit, &mut acquire)).await;
+        let abort = self.abort.clone();
+        let woken = async {
+            tokio::select! {
+                biased;
+                permit = &mut acquire => permit.ok(),
+                () = abort.notified() => None,
+            }
+        };
+        let permit = self.keeping_order(timeout(limit, woken)).await;
+        self.has_waited = true;
         self.waited += self.inner.clock.monotonic().saturating_sub(began);
         if self.deadline.has_passed() {
             return Err(WaitError::Deadline);
         }
-        if let Ok(permit) = permit {
-            self.permit = permit.ok();
-            self.waits += 1;
+        if let Ok(Some(permit)) = permit {
+            self.permit = Some(permit);
             return Ok(true);
         }
-        self.acquire = Some((holder, acquire));
+        self.acquire = Some((obstacle, acquire));
         match self.inner.leadership.replication_state() {
             _ if !self.inner.health.is_healthy() => Err(WaitError::Stopped),
             ReplicationState::Current => Ok(false),
@@ -132,21 +186,27 @@ impl<'a> Waiter<'a> {
     /// Runs `next`, and releases the permit after its first poll, in which `next` joins its own
     /// queue.
     pub(super) async fn keeping_order<T>(&mut self, next: impl Future<Output = T>) -> T {
+        // A permit for an obstacle that it no longer waits for must pass to the next request.
+        let unneeded = self.acquire.take();
+        let mut released = Some((self.permit.take(), unneeded));
         let mut next = pin!(next);
         let polls = poll_fn(|context| {
-            let _permit = self.permit.take();
+            let _released = released.take();
             next.as_mut().poll(context)
         });
         polls.await
+    }
+
+    fn join(&mut self, state: &mut State, obstacle: Obstacle) {
+        if self.acquire.as_ref().is_none_or(|(awaited, _)| *awaited != obstacle) {
+            let acquire = state.queue.semaphore_of(obstacle).acquire_owned();
+            self.acquire = Some((obstacle, Box::pin(acquire)));
+        }
     }
 }
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
-        if let Some((ticket, bytes)) = self.admitted {
-            let mut state = self.inner.progress.contention.state.lock();
-            state.queued.remove(&ticket);
-            state.waiting_bytes -= bytes;
-        }
+        self.inner.progress.contention.state.lock().queue.leave(self.rank);
     }
 }

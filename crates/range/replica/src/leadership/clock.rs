@@ -124,7 +124,7 @@ impl Leadership {
     /// Estimates the age of the applied state from wall clocks, for when no quorum has confirmed a
     /// bound.
     pub(crate) fn estimated_age(&self) -> Duration {
-        let wall = (self.wall)().unwrap_or_else(|| self.clock.wall());
+        let wall = self.wall();
         // Seeded bug: a staleness bound relies on the local wall clock.
         let lag_ms = self.times.lock().applied_lag_ms.filter(|_| !defect!(BOUND_FROM_WALL_CLOCK));
         let stamped_ms = self.applied_ms().saturating_add_signed(lag_ms.unwrap_or(0));
@@ -195,6 +195,11 @@ impl Leadership {
     /// Adopts the result of [`Leadership::time_for_child`], as if a leader had sent it.
     pub(crate) fn inherit(&self, time: Option<LeaderTime>) {
         self.times.lock().received = time;
+    }
+
+    /// Returns the agreed wall time, or else this node's own.
+    pub(crate) fn wall(&self) -> Duration {
+        (self.wall)().unwrap_or_else(|| self.clock.wall())
     }
 
     /// Returns the current range time, milliseconds, as far as this replica knows: its own

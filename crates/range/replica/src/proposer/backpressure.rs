@@ -118,6 +118,8 @@ pub fn adds_data(command: &Command) -> bool {
         Operation::Finish(_)
         | Operation::Resolve(_)
         | Operation::Forget(_)
+        | Operation::EndSweep(_)
+        | Operation::Repair(_)
         | Operation::Replay(_)
         | Operation::Delete(_)
         | Operation::DeleteRange(_)

@@ -175,7 +175,7 @@ async fn a_write_from_before_the_upgrade_is_not_repeated_after_it() {
     let range = gateway.range_of_key(&call, "", &key).await.unwrap();
     let session = SessionInRange { keyspace: String::new(), range, client, watermark: 0 };
     Session::open(gateway, &call, session).await.unwrap();
-    let operation = Increment { key, delta: 1, ttl_ms: 0 }.into();
+    let operation = Increment { key, delta: 1, ..Increment::default() }.into();
     let session = Some(SessionTag { client, seq: 1, watermark: 0 });
     Kv::write(gateway, &call, Write { keyspace: String::new(), operation, session }).await.unwrap();
     for (user, value) in [("anna", 1), ("ben", 2)] {

@@ -262,7 +262,7 @@ fn each_of_txn(
 ) {
     use TxnOperation as O;
     for compare in &txn.compares {
-        let keys = if compare.end.is_empty() {
+        let keys = if !compare.is_of_interval() {
             Keys::One(&compare.key)
         } else {
             interval(&compare.key, &compare.end)
@@ -300,7 +300,7 @@ fn each_of_txn(
                     each_of_txn(nested, ran, &|_| 0, step_outcome, visit);
                     continue;
                 }
-                None => continue,
+                Some(O::Lease(_)) | None => continue,
             };
             let step_outcome = match revision_of(number) {
                 0 => step_outcome,

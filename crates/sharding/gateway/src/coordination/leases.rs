@@ -154,7 +154,7 @@ impl CoordinationService {
         }
         if keyspace.splits.may_split() {
             let text = "a lease needs a key to select its range, because the ranges of the \
-                        keyspace may split; give the lease and its keys the same {tag}";
+                        keyspace may split; use one of the keys that will be attached to it";
             return Err(ApiError::Invalid(text.into()));
         }
         Ok(self.position_without_key(request))
@@ -221,6 +221,17 @@ impl CoordinationService {
             .execute_operation(call, locator, session, LeaseRevoke { id: id.0 })
             .await?
         {
+            // The lease has ended, but remains until its keys in other ranges are deleted.
+            (header, kv::Outcome::Lease(ended @ kv::LeaseOutcome { ttl_ms: 1.., .. })) => {
+                let swept = Box::pin(self.transactions.complete_revocation(call, keyspace, id));
+                let stale = swept.await.map_err(|error| ApiError::OutcomeUnknown {
+                    reason: format!("the lease has ended, but may still have keys: {error}"),
+                    deadline: call.deadline.has_passed(),
+                })?;
+                let keys_removed = ended.keys_removed.saturating_sub(stale);
+                let value = kv::LeaseOutcome { ttl_ms: 0, keys_removed, ..ended };
+                Ok(ApiResponse { header, value })
+            }
             (header, kv::Outcome::Lease(value)) => Ok(ApiResponse { header, value }),
             (_, other) => Err(ApiError::unexpected("revoke", &other)),
         }
@@ -241,12 +252,19 @@ impl CoordinationService {
         let mut gate = ReadGate::new(&call.identity, call.deadline);
         loop {
             let served = self.router.read(call, locator, &spec, &query).await?;
-            let value = match served.reply {
+            let mut value = match served.reply {
                 QueryResult::Lease(value) => value,
                 other => return Err(ApiError::unexpected("lease", &other)),
             };
             let bytes = value.iter().flat_map(|lease| &lease.keys).map(Bytes::len).sum();
             if gate.admits(bytes) {
+                if let Some(lease) = value.as_mut().filter(|lease| !lease.keys.is_empty()) {
+                    // A lease still lists the keys of other ranges that have left it.
+                    let keyspace = keyspace_of(&self.topology.routes(), keyspace)?.id;
+                    let keys = std::mem::take(&mut lease.keys);
+                    let bound = self.transactions.bound_keys(call, keyspace, id, keys);
+                    lease.keys = Box::pin(bound).await?;
+                }
                 return Ok(ApiResponse { header: served.header, value });
             }
             drop(value);

@@ -13,6 +13,7 @@ use crate::admission::Admission;
 use crate::permissions::Authorizer;
 use crate::router::Router;
 use crate::topology::Topology;
+use crate::transactions::TxnService;
 use crate::validation::Validator;
 
 /// Serves sessions, leases and locks.
@@ -21,6 +22,8 @@ pub(crate) struct CoordinationService {
     pub admission: Arc<Admission>,
     /// Sends each operation to a replica of its range (shard), and retries it.
     pub router: Arc<Router>,
+    /// Handles the keys of a lease that are in other ranges.
+    pub transactions: Arc<TxnService>,
     /// This node's view of the cluster: its nodes, keyspaces and ranges.
     pub topology: Arc<Topology>,
     /// Checks the caller's permissions.

@@ -50,7 +50,7 @@ use crate::coordination::CoordinationService;
 use crate::disk::DiskReader;
 use crate::etcd::EtcdService;
 use crate::forward::ForwardHandler;
-use crate::keys::KvService;
+use crate::keys::{KvService, SharedKeyReads};
 use crate::limits::Limits;
 use crate::local::{Executor, HotKeyCounter};
 use crate::memory::{self, HeldReservation};
@@ -64,7 +64,7 @@ use crate::timing::{
     Outcome, RequestName, RequestStart, RequestTimer, forwarded_trace_id, trace_id_in,
 };
 use crate::topology::Topology;
-use crate::transactions::{BlockedTransactions, ConflictQueue, RunningAttempts, TxnService};
+use crate::transactions::{BlockedTransactions, CoordinatorMemory, RunningAttempts, TxnService};
 use crate::types::{ApiError, CallContext, Header, Observer, Operation, ReadLevel};
 use crate::validation::Validator;
 use crate::watch::{SharedWatches, WatchService, serve_forwarded};
@@ -97,8 +97,9 @@ pub(crate) struct Shared {
     arrivals: ReceiveBudget,
     /// The runs of two-phase commit that this node coordinates.
     attempts: Arc<RunningAttempts>,
-    /// Orders the transactions that conflict on the same keys.
-    conflicts: Arc<ConflictQueue>,
+    /// The reads that concurrent requests share.
+    reads: Arc<SharedKeyReads>,
+    coordinators: Arc<CoordinatorMemory>,
     /// Prepared transactions whose outcome this node cannot learn.
     blocked: BlockedTransactions,
     /// The event streams that watches with the same keyspace, keys and options share.
@@ -440,7 +441,8 @@ impl Shared {
             hot_keys: Arc::new(HotKeyCounter::new(parts.clock.clone())),
             arrivals: ReceiveBudget::new(parts.accounts.clone()),
             attempts: Arc::default(),
-            conflicts: Arc::default(),
+            reads: Arc::default(),
+            coordinators: Arc::default(),
             blocked: BlockedTransactions::default(),
             sharing: Arc::default(),
             counts: Arc::default(),
@@ -480,8 +482,9 @@ impl Shared {
             topology: self.topology.clone(),
             validator: self.validator.clone(),
             running: self.attempts.clone(),
-            queue: self.conflicts.clone(),
+            memory: self.coordinators.clone(),
             blocked: self.blocked.clone(),
+            disk: self.disk.clone(),
             tasks: self.parts.tasks.clone(),
             observer: self.parts.observer.clone(),
             clock: self.parts.clock.clone(),
@@ -513,6 +516,7 @@ impl Services {
             parts,
         ));
         let kv = Arc::new(KvService {
+            shared: shared.reads.clone(),
             admission: admission.clone(),
             router: router.clone(),
             topology: shared.topology.clone(),
@@ -535,6 +539,7 @@ impl Services {
             sharing: shared.sharing.clone(),
         });
         let coordination = CoordinationService {
+            transactions: kv.transactions.clone(),
             admission: admission.clone(),
             router: router.clone(),
             topology: shared.topology.clone(),

@@ -1,5 +1,6 @@
 //! Explains why a key cannot be attached to a live lease: the two are too far apart on the ring.
 //!
+//! This applies only before cluster version 7, and can be deleted once no older one is supported.
 //! Keys and leases both have positions on the hash ring, which is divided among *ranges* (shards).
 //! A key can only use a lease of its own range. If ranges may split, the ring is also cut into
 //! eight equal arcs, and both must be in the same one, so that the first splits cannot separate

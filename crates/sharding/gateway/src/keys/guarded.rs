@@ -28,7 +28,7 @@ impl KvService {
     ) -> Result<ApiResponse<kv::Outcome>, ApiError> {
         let key = key_of(&operation)?.clone();
         let returns_previous = matches!(&operation, kv::Operation::Put(put) if put.return_previous);
-        let operation = transaction(guard.clone(), &key, operation).into();
+        let operation = transaction(Some(guard.clone()), &key, operation).into();
         // `range` is the range in which the write's expected revision is valid. The condition fails
         // unless the key is in that range, or in one that was split off from it.
         if let Some(range) = range {
@@ -43,16 +43,25 @@ impl KvService {
             }
         }
         let response = self.write(call, Write { keyspace, operation, session }).await?;
-        let kv::Outcome::Txn(ran) = response.value else {
-            return Err(ApiError::unexpected("guarded write", &response.value));
-        };
-        let header = header_at(position(&key), response.header, &ran);
-        Ok(ApiResponse { header, value: outcome(ran, header.revision, returns_previous)? })
+        plain_response(response, &key, returns_previous)
     }
 }
 
+/// Converts the response to the [`transaction`] of a write of `key` into that of the write.
+pub(super) fn plain_response(
+    response: ApiResponse<kv::Outcome>,
+    key: &Bytes,
+    returns_previous: bool,
+) -> Result<ApiResponse<kv::Outcome>, ApiError> {
+    let kv::Outcome::Txn(ran) = response.value else {
+        return Err(ApiError::unexpected("write", &response.value));
+    };
+    let header = header_at(position(key), response.header, &ran);
+    Ok(ApiResponse { header, value: outcome(ran, header.revision, returns_previous)? })
+}
+
 /// Returns the transaction for a put, delete or increment of `key`.
-fn transaction(guard: Compare, key: &Bytes, operation: kv::Operation) -> Txn {
+pub(super) fn transaction(guard: Option<Compare>, key: &Bytes, operation: kv::Operation) -> Txn {
     let mut targets = Vec::new();
     let step = match operation {
         kv::Operation::Put(mut put) => {
@@ -71,7 +80,7 @@ fn transaction(guard: Compare, key: &Bytes, operation: kv::Operation) -> Txn {
     let current = (!targets.is_empty()).then(|| TxnOperation::Get(Get { key: key.clone() }));
     let equal = |target| Compare { key: key.clone(), target: Some(target), ..Compare::default() };
     Txn {
-        compares: [guard].into_iter().chain(targets.into_iter().map(equal)).collect(),
+        compares: guard.into_iter().chain(targets.into_iter().map(equal)).collect(),
         success: step.into_iter().map(Into::into).collect(),
         failure: current.into_iter().map(Into::into).collect(),
     }

@@ -8,8 +8,9 @@
 //!    All later pages are read at these points.
 //! 2. Round 2 begins when round 1 is complete. It checks linearizably that the scanned keys have
 //!    not changed since 40 and 75. If so, the points show the moment between the rounds.
-//! 3. Otherwise the scan starts again. After two failed attempts it takes a *cut*: the cluster
-//!    briefly holds back the commands of all ranges, and reports their points.
+//! 3. Otherwise the scan starts again. After two failed attempts it runs a transaction that briefly
+//!    *claims* (locks) the scanned interval in all ranges, and reads at the points of its votes.
+//!    Before cluster version 7, it takes a *cut* of the whole keyspace instead.
 //!
 //! A transaction that committed before that moment cannot be missed. In each range it has either
 //! written its keys, or still holds locks on them, for which round 2 waits.
@@ -20,22 +21,21 @@
 //! is not rejected again.
 
 use holdfast_access::Interval;
-use holdfast_env::{defect, sometimes};
+use holdfast_env::sometimes;
 use holdfast_kv as kv;
-use holdfast_model::{KeyspaceId, Revision, Span};
+use holdfast_kv::command::{RangeRead, RangeReadPoint, Txn, TxnOperation};
+use holdfast_model::{KeyspaceId, Revision, Span, position};
 use holdfast_runtime::stall_point;
 
-use super::KvService;
+use super::{KvService, SpanPoints};
 use crate::merge::{Cursor, MergingScan, PageBuilder, replaced};
-use crate::query::{Query, QueryResult, ReadSpec, UnchangedQuery};
-use crate::router::fan_out;
-use crate::topology::{Locator, RangeSpan};
-use crate::transactions::TRANSACTIONS_VERSION;
+use crate::query::UnchangedQuery;
+use crate::transactions::{CONTENTION_VERSION, TRANSACTIONS_VERSION};
 use crate::types::{ApiError, CallContext, HistoryPoint, ReadLevel, Scan, TxnEvent, level_name};
 
-/// Number of attempts in two rounds before a scan takes a cut.
-const ATTEMPTS_WITHOUT_CUT: usize = 2;
-/// Maximum number of attempts. A cut is repeated if it is compacted before the first page is read.
+/// Number of attempts in two rounds before a scan makes its keys stand still.
+const OPTIMISTIC_ATTEMPTS: usize = 2;
+/// Maximum number of attempts. Points may be compacted before the first page is read.
 const ATTEMPTS_MAX: usize = 5;
 
 /// Refuses a snapshot scan that is not linearizable.
@@ -60,12 +60,12 @@ impl KvService {
     ) -> Result<PageBuilder, ApiError> {
         let mut attempts = 0;
         loop {
-            // Cursors that are pinned in advance come from a cut, and need no second round.
-            let is_cut = merge.cursors.iter().all(|cursor| cursor.pinned.is_some());
+            // Cursors that are pinned in advance need no second round.
+            let is_fixed = merge.cursors.iter().all(|cursor| cursor.pinned.is_some());
             let page = async {
-                // The replicas check permissions and rates here, before the scan can cause a cut.
+                // The replicas check permissions and rates here, before the scan can delay writers.
                 merge.pin(call, self.scan_context(), attempts > 0).await?;
-                match is_cut || self.is_one_moment(call, request, interval, merge).await? {
+                match is_fixed || self.is_one_moment(call, request, interval, merge).await? {
                     true => merge.fill(call, self.scan_context(), true).await.map(Some),
                     false => Ok(None),
                 }
@@ -77,11 +77,11 @@ impl KvService {
                 Err(error) => return Err(error),
             }
             attempts += 1;
-            // The entries of the failed attempt are released before the wait for a cut.
+            // The entries of the failed attempt are released before the next one waits.
             let unread = |cursor: Cursor| Cursor::new(cursor.range_span, None, interval);
             let mut cursors: Vec<_> = merge.cursors.drain(..).map(unread).collect();
-            if attempts >= ATTEMPTS_WITHOUT_CUT {
-                cursors = self.at_cut(call, &request.keyspace, interval, &cursors).await?;
+            if attempts >= OPTIMISTIC_ATTEMPTS {
+                cursors = self.at_fixed_points(call, &request.keyspace, interval, &cursors).await?;
             }
             *merge = MergingScan::new(request, cursors, self.validator.limits.scan_page_bytes_max);
         }
@@ -110,50 +110,11 @@ impl KvService {
             Some((cursor.range_span, UnchangedQuery { since: cursor.pinned?, keys: keys.clone() }))
         };
         let reads = merge.cursors.iter().filter_map(read).collect();
-        self.confirm(call, &request.keyspace, reads).await
+        self.transactions.confirm(call, &request.keyspace, reads).await
     }
 
-    /// Runs the second round: returns whether all `reads` of the first one are still current.
-    pub(super) async fn confirm(
-        &self,
-        call: &CallContext,
-        keyspace: &str,
-        mut reads: Vec<(RangeSpan, UnchangedQuery)>,
-    ) -> Result<bool, ApiError> {
-        // Seeded bug, enabled only by tests: the second round checks only one range.
-        if defect!(READ_CHECKS_ONE_RANGE) {
-            reads.truncate(1);
-        }
-        let spec =
-            &ReadSpec { passed_rate_limit: true, is_multi_range: true, ..ReadSpec::default() };
-        let ask = |(range_span, query)| async move {
-            // A simulation may pause the task here. In production, `stall_point` does nothing.
-            stall_point("transaction reads").await;
-            let query = Query::Unchanged(Box::new(query));
-            self.router
-                .read_for_scan(call, Locator::RangeSpan { keyspace, range_span }, spec, &query)
-                .await
-        };
-        let requests: Vec<_> = reads.into_iter().map(ask).collect();
-        let mut is_confirmed = true;
-        for response in fan_out(requests).await {
-            is_confirmed &= match response {
-                Ok(served) => served.reply == QueryResult::Unchanged(true),
-                Err(error) if error.is_split() => false,
-                Err(error) => return Err(error),
-            };
-        }
-        if is_confirmed {
-            // `sometimes!` records for tests that this case was reached.
-            sometimes!(SNAPSHOT_READ_CONFIRMED);
-        } else {
-            self.observer.transaction(TxnEvent::SnapshotRetried);
-        }
-        Ok(is_confirmed)
-    }
-
-    /// Returns cursors for the spans of `unread`, at the points of the next cut.
-    async fn at_cut(
+    /// Returns cursors for the spans of `unread`, at points that need no second round.
+    async fn at_fixed_points(
         &self,
         call: &CallContext,
         keyspace: &str,
@@ -166,11 +127,66 @@ impl KvService {
         };
         self.observer.transaction(TxnEvent::SnapshotCut);
         let id = first.keyspace;
-        let name = self.topology.keyspace_with_id(id).ok_or_else(|| replaced(keyspace))?;
+        // A simulation may pause the task here. In production, `stall_point` does nothing.
         stall_point("scan asks for a cut").await;
+        let mut points = if self.topology.local.common_version() >= CONTENTION_VERSION {
+            let key = (id, interval.start.clone(), interval.end.clone());
+            let claim = self.points_of_claims(call, keyspace, id, interval);
+            self.shared.snapshots.next(key, call.deadline, claim).await?
+        } else {
+            self.points_of_cut(call, keyspace, id).await?
+        };
+        let whole = Span { start: first.span.start, end: last.span.end };
+        points.retain(|(span, _)| whole.contains(span.start));
+        Cursor::at_points(&self.router, call, (keyspace, id), &points, interval).await
+    }
+
+    /// Returns the points of a transaction that claims `interval` in all its ranges.
+    async fn points_of_claims(
+        &self,
+        call: &CallContext,
+        keyspace: &str,
+        id: KeyspaceId,
+        interval: &Interval,
+    ) -> Result<SpanPoints, ApiError> {
+        let Interval { start, end } = interval.clone();
+        let read = RangeRead { start, end, covers_all: true, is_snapshot: true, ..<_>::default() };
+        let home = position(&read.start);
+        let txn = Txn { success: vec![TxnOperation::Range(read).into()], ..Txn::default() };
+        let call = &CallContext { direct: false, ..call.clone() };
+        let ran = self.transactions.submit(call, keyspace, &txn, home, None).await;
+        // The transaction writes nothing, so its outcome does not matter.
+        let ran = ran.map_err(|error| match error.is_unknown() {
+            true => ApiError::NoQuorum(format!("the snapshot was interrupted ({error})")),
+            false => error,
+        })?;
+        let kv::Outcome::Txn(outcome) = &ran.value else {
+            return Err(ApiError::unexpected("snapshot", &ran.value));
+        };
+        // Range IDs are never reused, unlike the names of keyspaces.
+        let owner = self.topology.routes().keyspace_of_range(ran.header.range).map(|it| it.id);
+        if owner != Some(id) {
+            return Err(replaced(keyspace));
+        }
+        // `sometimes!` records for tests that this case was reached.
+        sometimes!(SNAPSHOT_READ_CLAIMED);
+        let point = |at: &RangeReadPoint| {
+            (at.span(), HistoryPoint { revision: Revision(at.revision), clock_ms: at.clock_ms })
+        };
+        Ok(outcome.points().iter().map(point).collect())
+    }
+
+    /// Returns the points of the next cut. This can be deleted once no cluster version below 7 is
+    /// supported.
+    async fn points_of_cut(
+        &self,
+        call: &CallContext,
+        keyspace: &str,
+        id: KeyspaceId,
+    ) -> Result<SpanPoints, ApiError> {
+        let name = self.topology.keyspace_with_id(id).ok_or_else(|| replaced(keyspace))?;
         let cut = self.cluster.shared_cut(call, &name).await?;
         sometimes!(SNAPSHOT_READ_CUT);
-        let whole = Span { start: first.span.start, end: last.span.end };
         let mut points = Vec::new();
         for marked in &cut.spans {
             let point = marked.point.filter(|_| KeyspaceId(marked.keyspace_id) == id);
@@ -179,7 +195,6 @@ impl KvService {
                 HistoryPoint { revision: Revision(point.revision), clock_ms: point.clock_ms };
             points.push((Span { start: marked.start, end: marked.end }, point));
         }
-        points.retain(|(span, _)| whole.contains(span.start));
-        Cursor::at_points(&self.router, call, (keyspace, id), &points, interval).await
+        Ok(points)
     }
 }

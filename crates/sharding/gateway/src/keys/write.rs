@@ -73,6 +73,11 @@ impl KvService {
         if may_return_entry(&operation) {
             reserve_estimate(&call.identity, call.deadline).await?;
         }
+        if let Some(put) = self.remote_put(&keyspace, &operation) {
+            let response = Box::pin(self.put_remote(call, &keyspace, put, session)).await?;
+            hold_outcomes(&call.identity, once(Some(&response.value)))?;
+            return Ok(response);
+        }
         let locator = match &operation {
             // In a box, so that the state of a put stays small.
             kv::Operation::Txn(txn) => {
@@ -262,7 +267,12 @@ impl KvService {
         // Checked as a whole first: a batch that breaks a limit anywhere changes nothing.
         let whole = self.validator.command(call, session, items)?;
         self.topology.require_keyspace(&keyspace)?;
-        let value = self.write_groups(call, &keyspace, whole, &positions).await;
+        let mut operations = whole.items.iter().filter_map(|item| item.operation.as_ref());
+        let value = if operations.any(|operation| self.remote_put(&keyspace, operation).is_some()) {
+            Box::pin(self.write_with_remote_puts(call, &keyspace, whole, session)).await?
+        } else {
+            self.write_groups(call, &keyspace, whole, &positions, &ResponseBudget::default()).await
+        };
         let outcomes = value.iter().map(|item| item.as_ref().ok().map(|item| &item.value));
         hold_outcomes(&call.identity, outcomes)?;
         // If all items are in one range, the header has it and its leader, as for a single write.
@@ -273,23 +283,23 @@ impl KvService {
 
     /// Sends each range its items, all ranges at once unless they may return entries. Items that
     /// belong to another range by now, since theirs was split, are sent again.
-    async fn write_groups(
+    pub(super) async fn write_groups(
         &self,
         call: &CallContext,
         keyspace: &str,
         whole: kv::Command,
         positions: &[u64],
+        size_budget: &ResponseBudget,
     ) -> Vec<ItemWritten> {
         let lost = || Err(ApiError::Internal("an item in the batch has no result".into()));
         let mut results: Vec<_> = positions.iter().map(|_| lost()).collect();
-        let size_budget = ResponseBudget::default();
         let may_return = whole.items.iter().flat_map(|item| &item.operation).any(may_return_entry);
         let mut open: Vec<usize> = (0..positions.len()).collect();
         let mut rounds = 0;
         while rounds < BATCH_ROUNDS_MAX {
             let groups = self.topology.group(keyspace, positions, &open);
             let sent = groups.into_values().map(|members| {
-                self.write_group(call, keyspace, &whole, positions, members, &size_budget)
+                self.write_group(call, keyspace, &whole, positions, members, size_budget)
             });
             let responses = match may_return {
                 // Many ranges may have no leader, and the others must be reached in time.
@@ -368,7 +378,7 @@ fn may_return_entry(operation: &kv::Operation) -> bool {
 
 /// Omits an entry that no longer fits into the response of a batch. Each range does the same for
 /// its own items, but a short batch may return long values from all of them.
-fn fit_into_response(size_budget: &ResponseBudget, item: ItemResult) -> ItemResult {
+pub(super) fn fit_into_response(size_budget: &ResponseBudget, item: ItemResult) -> ItemResult {
     let returned = match &item {
         Ok(kv::Outcome::Applied(mutation)) => mutation.previous.as_ref(),
         Ok(kv::Outcome::ConditionFailed { current }) => current.as_ref(),

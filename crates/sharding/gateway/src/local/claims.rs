@@ -44,11 +44,9 @@ impl Executor {
             Query::Lease { id, .. } => Claims::of(&LeaseRevoke { id: id.0 }.into()),
             _ => Claims::reading(&[], &[]),
         };
-        // One read of a request to several ranges, a check that keys are unchanged, and a read of a
-        // lease wait only for the claims that exist when they begin (`InitialOnly`), not for later
-        // ones.
-        let ignores_later_claims =
-            spec.is_multi_range || matches!(query, Query::Unchanged(_) | Query::Lease { .. });
+        // One read of a request to several ranges, and a read of a lease, wait only for the claims
+        // that exist when they begin (`InitialOnly`), not for later ones.
+        let ignores_later_claims = spec.is_multi_range || matches!(query, Query::Lease { .. });
         let mode = if ignores_later_claims { ClaimWait::InitialOnly } else { ClaimWait::All };
         let mut waited = Duration::ZERO;
         let point = replica.unclaimed_point(claims, mode, deadline, &mut waited);

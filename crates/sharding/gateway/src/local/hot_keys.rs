@@ -205,7 +205,10 @@ impl<'a> SampledAccesses<'a> {
     /// Adds the keys of the compares and of the branch that ran. Validation bounds the depth.
     fn txn(&mut self, txn: &'a Txn, succeeded: bool, results: &[TxnResult]) {
         for compare in &txn.compares {
-            self.one_or_more(&compare.key, &compare.end, self.read);
+            match compare.is_of_interval() {
+                true => self.intervals.push(self.read),
+                false => self.one(&compare.key, self.read),
+            }
         }
         let steps = if succeeded { &txn.success } else { &txn.failure };
         for (number, step) in steps.iter().enumerate() {
@@ -223,6 +226,7 @@ impl<'a> SampledAccesses<'a> {
                         self.txn(nested, *succeeded, results);
                     }
                 }
+                Some(TxnOperation::Lease(step)) => self.lease(step.lease),
                 None => {}
             }
         }

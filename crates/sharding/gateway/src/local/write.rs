@@ -193,7 +193,12 @@ impl Executor {
         }
     }
 
-    fn proposal_error(&self, range: RangeId, error: ProposeError, deadline: Deadline) -> ApiError {
+    pub(crate) fn proposal_error(
+        &self,
+        range: RangeId,
+        error: ProposeError,
+        deadline: Deadline,
+    ) -> ApiError {
         match error {
             ProposeError::NotLeader { leader: Some((_, node)) } => {
                 self.topology.not_leader(range, Some(node))

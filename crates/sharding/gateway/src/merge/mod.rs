@@ -33,7 +33,7 @@ use holdfast_access::Interval;
 use holdfast_kv as kv;
 use holdfast_kv::command::RangeRead;
 use holdfast_model::limits::{SCAN_PAGE_BYTES_MAX, SCAN_PAGE_KEYS_MAX};
-use holdfast_model::{KeyspaceId, RangeId, Span, millis, position};
+use holdfast_model::{KeysDigest, KeyspaceId, RangeId, Span, millis, position};
 use holdfast_runtime::Deadline;
 
 use crate::query::{Page, Query, QueryResult, ReadResponse, ReadSpec, ScanQuery, query_limit};
@@ -81,19 +81,12 @@ pub(crate) async fn read_interval(
     read: &RangeRead,
     bytes_max: usize,
 ) -> Result<(Vec<kv::Entry>, bool), ApiError> {
-    let name = router.topology().keyspace_with_id(keyspace).ok_or_else(|| no_keyspace(keyspace))?;
     let interval = Interval { start: read.start.clone(), end: read.end.clone() };
-    let cursors = Cursor::at_points(router, call, (&name, keyspace), points, &interval).await?;
     let limit = if read.limit == 0 { SCAN_PAGE_KEYS_MAX } else { read.limit as usize };
     // One further entry shows whether there are more.
-    let scan = Scan {
-        keyspace: name,
-        keys_only: read.keys_only,
-        limit: limit as u64 + 1,
-        page_keys: limit + 1,
-        ..Scan::default()
-    };
-    let mut merge = MergingScan::new(&scan, cursors, SCAN_PAGE_BYTES_MAX);
+    let (keys_only, page_keys) = (read.keys_only, limit + 1);
+    let scan = Scan { keys_only, limit: page_keys as u64, page_keys, ..Scan::default() };
+    let mut merge = merge_at(router, call, keyspace, points, &interval, scan).await?;
     let (mut entries, mut bytes) = (Vec::new(), 0);
     while !merge.is_finished() {
         for entry in merge.fill(call, ScanContext { router, timer: None }, true).await?.entries {
@@ -105,6 +98,40 @@ pub(crate) async fn read_interval(
         }
     }
     Ok((entries, false))
+}
+
+/// Returns the digest of the first `keys_max` keys of `interval` at `points`.
+pub(crate) async fn digest_interval(
+    router: &Router,
+    call: &CallContext,
+    keyspace: KeyspaceId,
+    points: &[(Span, HistoryPoint)],
+    interval: Interval,
+    keys_max: u64,
+) -> Result<KeysDigest, ApiError> {
+    let page_keys = SCAN_PAGE_KEYS_MAX;
+    let scan = Scan { keys_only: true, limit: keys_max, page_keys, ..Scan::default() };
+    let mut merge = merge_at(router, call, keyspace, points, &interval, scan).await?;
+    let mut digest = KeysDigest::default();
+    while !merge.is_finished() {
+        let page = merge.fill(call, ScanContext { router, timer: None }, true).await?;
+        digest = digest + page.entries.iter().map(|it| KeysDigest::of(&it.key, it.revision)).sum();
+    }
+    Ok(digest)
+}
+
+/// Returns the merge of `interval` at `points`, with the limits of `scan`.
+async fn merge_at(
+    router: &Router,
+    call: &CallContext,
+    keyspace: KeyspaceId,
+    points: &[(Span, HistoryPoint)],
+    interval: &Interval,
+    scan: Scan,
+) -> Result<MergingScan, ApiError> {
+    let name = router.topology().keyspace_with_id(keyspace).ok_or_else(|| no_keyspace(keyspace))?;
+    let cursors = Cursor::at_points(router, call, (&name, keyspace), points, interval).await?;
+    Ok(MergingScan::new(&Scan { keyspace: name, ..scan }, cursors, SCAN_PAGE_BYTES_MAX))
 }
 
 /// The error of a read during which another keyspace took over the name of its keyspace, as in a

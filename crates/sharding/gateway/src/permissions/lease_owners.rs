@@ -60,8 +60,8 @@ impl Authorizer {
     }
 }
 
-/// Whether a lease belongs to another range. It needs no check here, since this range rejects every
-/// use of it, and reading its owner would fail.
+/// Whether a lease belongs to another range. That range checks every use of it, and reading its
+/// owner here would fail.
 pub(super) fn is_foreign(reader: &kv::Reader, lease: LeaseId) -> bool {
     reader.range_config().is_some_and(|config| !config.span.contains(lease.position()))
 }
@@ -95,6 +95,7 @@ impl<'a> Attached<'a> {
         for step in txn.success.iter().chain(&txn.failure) {
             match &step.operation {
                 Some(TxnOperation::Put(put)) => self.add(put.lease, &put.key),
+                Some(TxnOperation::Lease(step)) => self.add(step.lease, &step.key),
                 Some(TxnOperation::Txn(nested)) => self.add_txn(nested),
                 _ => {}
             }

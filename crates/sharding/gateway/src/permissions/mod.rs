@@ -37,7 +37,7 @@ use crate::types::{ApiError, CallContext, RequiredRole};
 use crate::users::Users;
 
 pub(crate) use backup::PageAccess;
-pub(crate) use operations::{access_of, key_of, keys};
+pub(crate) use operations::{access_of, key_of, keys_compared};
 pub(crate) use replica::{AllowedBy, is_outdated};
 
 /// The first cluster version that records the owners of keyspaces.

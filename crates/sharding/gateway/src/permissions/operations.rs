@@ -8,7 +8,9 @@
 
 use bytes::Bytes;
 use holdfast_kv as kv;
-use holdfast_kv::command::{EtcdAlarmAction, EtcdKeys, EtcdOperation, EtcdTxn, Txn, TxnOperation};
+use holdfast_kv::command::{
+    Compare, EtcdAlarmAction, EtcdKeys, EtcdOperation, EtcdTxn, LeaseAction, Txn, TxnOperation,
+};
 
 use super::Authorizer;
 use crate::auth::{Keys, Verb};
@@ -43,7 +45,7 @@ impl Authorizer {
 
     fn allow_txn(&self, call: &CallContext, keyspace: &str, txn: &Txn) -> Result<(), ApiError> {
         for compare in &txn.compares {
-            let keys = keys(&compare.key, &compare.end);
+            let keys = keys_compared(compare);
             // A compare can test a distributed lock instead of a key, and then needs that
             // permission.
             let verb = if compare.is_lock_guard() { Verb::Lock } else { Verb::Read };
@@ -116,9 +118,10 @@ pub(crate) fn key_of(operation: &kv::Operation) -> Result<&Bytes, ApiError> {
     }
 }
 
-/// The keys of a compare: one if `end` is empty, else an interval.
-pub(crate) fn keys<'a>(start: &'a Bytes, end: &'a Bytes) -> Keys<'a> {
-    if end.is_empty() { Keys::One(start) } else { Keys::Interval { start, end } }
+/// Returns the keys of a compare.
+pub(crate) fn keys_compared(compare: &Compare) -> Keys<'_> {
+    let Compare { key: start, end, .. } = compare;
+    if compare.is_of_interval() { Keys::Interval { start, end } } else { Keys::One(start) }
 }
 
 /// The access of one step of a transaction. A write that also returns the previous entry counts
@@ -135,6 +138,9 @@ pub(crate) fn access_of(operation: &TxnOperation) -> (Verb, Keys<'_>) {
             (Verb::Write, Keys::Interval { start: &delete.start, end: &delete.end })
         }
         TxnOperation::Increment(increment) => (Verb::Write, Keys::One(&increment.key)),
-        TxnOperation::Txn(_) => (Verb::Write, Keys::None),
+        TxnOperation::Lease(step) if step.action() == LeaseAction::Unbind => {
+            (Verb::Write, Keys::One(&step.key))
+        }
+        TxnOperation::Txn(_) | TxnOperation::Lease(_) => (Verb::Write, Keys::None),
     }
 }

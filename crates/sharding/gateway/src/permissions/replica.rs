@@ -28,7 +28,9 @@ use futures_util::future::pending;
 use holdfast_access::Interval;
 use holdfast_kv as kv;
 use holdfast_kv::auth::{etcd_accesses, leases_of};
-use holdfast_kv::command::{Condition, EtcdAlarmAction, EtcdKeys, Put, Txn, TxnOperation, User};
+use holdfast_kv::command::{
+    Condition, EtcdAlarmAction, EtcdKeys, LeaseAction, Put, Txn, TxnOperation, User,
+};
 use holdfast_kv::{AuthAccess, AuthRefusal, AuthStore};
 use holdfast_model::limits::LEASES_LISTED_MAX;
 use holdfast_model::{KeyspaceKind, LeaseId, RangeId};
@@ -597,7 +599,9 @@ impl Caller<'_> {
             O::Decide(decide) => self.txn(&decide.share.txn),
             O::Replay(replay) => self.txn(&replay.share.txn),
             // Only the cluster itself sends these, so a revoked permission tears no transaction.
-            O::Finish(_) | O::Resolve(_) | O::Forget(_) => Err(ApiError::PermissionDenied),
+            O::Finish(_) | O::Resolve(_) | O::Forget(_) | O::EndSweep(_) | O::Repair(_) => {
+                Err(ApiError::PermissionDenied)
+            }
             O::Etcd(txn) => etcd_accesses(txn, &mut |access| self.check(&access)),
             // The keys of a lease are checked by `allow_leases`, or by apply.
             O::LeaseGrant(_) | O::LeaseRevoke(_) | O::Renew(_) => {
@@ -650,7 +654,7 @@ impl Caller<'_> {
     /// its depth.
     fn txn(&self, txn: &Txn) -> Result<(), ApiError> {
         for compare in &txn.compares {
-            match compare.end.is_empty() {
+            match !compare.is_of_interval() {
                 _ if compare.is_lock_guard() => {
                     self.check_read_locks(EtcdKeys::One(compare.key.clone()))?
                 }
@@ -671,6 +675,11 @@ impl Caller<'_> {
             }
             TxnOperation::Increment(increment) => self.changes(&increment.key, true, None),
             TxnOperation::Txn(nested) => self.txn(nested),
+            // The other steps on leases are the cluster's own.
+            TxnOperation::Lease(step) if step.action() == LeaseAction::Attach => {
+                self.changes(&step.key, false, None)
+            }
+            TxnOperation::Lease(_) => Err(ApiError::PermissionDenied),
         })
     }
 }

@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use holdfast_kv as kv;
 use holdfast_model::RangeId;
-use holdfast_replica::{Replica, encode_command};
-use holdfast_runtime::BoxFuture;
+use holdfast_replica::{ProposeError, Replica, encode_command};
+use holdfast_runtime::{BoxFuture, Deadline};
 use holdfast_wire::peer::v1::forward_request::Work;
 use holdfast_wire::peer::v1::{ForwardRequest, ForwardResponse};
 
@@ -115,6 +115,16 @@ impl Router {
         let ran = Box::pin(proposing).await.and_then(CommandResult::single);
         let (header, value) = ran.map_err(|e| self.learn_from_error(replica.options().range, e))?;
         Ok(ApiResponse { header, value })
+    }
+
+    /// Converts an error of this node's replica of `range`.
+    pub(crate) fn proposal_error(
+        &self,
+        range: RangeId,
+        error: ProposeError,
+        deadline: Deadline,
+    ) -> ApiError {
+        self.executor.proposal_error(range, error, deadline)
     }
 
     /// Decodes the response of a coordinator on another node.

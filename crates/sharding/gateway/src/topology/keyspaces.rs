@@ -9,12 +9,13 @@
 
 use bytes::Bytes;
 use holdfast_kv as kv;
-use holdfast_kv::command::{Txn, TxnOperation};
+use holdfast_kv::command::{Put, Txn, TxnOperation};
 use holdfast_model::limits::RANGES_PER_KEYSPACE_MAX;
 use holdfast_model::{DEFAULT_KEYSPACE, ETCD_KEYSPACE, KeyspaceId, KeyspaceKind, RangeId};
 
 use super::{Locator, RangeSpan, RequestedPositions, Topology, keyspace_of, no_range};
 use crate::token::{Kind, Token, bound_to};
+use crate::transactions::CONTENTION_VERSION;
 use crate::types::ApiError;
 
 /// The first cluster version with guards (writes that require a held lock), and with puts that keep
@@ -153,8 +154,8 @@ impl Topology {
         keyspace: &str,
         operation: &kv::Operation,
     ) -> Result<(), ApiError> {
-        if let Some(what) = newer_feature(operation) {
-            self.require_version(GUARDS_VERSION, what)?;
+        if let Some((version, what)) = newer_feature(operation) {
+            self.require_version(version, what)?;
         }
         if writes_ttl(operation) {
             return self.refuse_in_etcd(keyspace, "per-key TTLs; use a lease instead");
@@ -176,16 +177,31 @@ impl Topology {
     }
 }
 
-/// Names what an earlier release would ignore in `operation`, or could not apply.
-fn newer_feature(operation: &kv::Operation) -> Option<&'static str> {
-    let keeps = |step: &TxnOperation| matches!(step, TxnOperation::Put(put) if put.keeps_expiry);
-    let keeps_expiry = match operation {
-        kv::Operation::Txn(txn) if txn.guard().is_some() => return Some("a guarded write"),
-        kv::Operation::Txn(txn) => txn.operations().any(keeps),
-        kv::Operation::Put(put) => put.keeps_expiry,
-        _ => false,
+/// Returns the newest feature of `operation` that an earlier release would ignore or could not
+/// apply, after the cluster version that introduced it.
+fn newer_feature(operation: &kv::Operation) -> Option<(u32, &'static str)> {
+    const INITIAL_TTL: (u32, &str) = (CONTENTION_VERSION, "a TTL that applies only on creation");
+    let of_put = |put: &Put| {
+        let keeps = put.keeps_expiry.then_some((GUARDS_VERSION, "a put that keeps the expiry"));
+        put.is_initial_ttl.then_some(INITIAL_TTL).or(keeps)
     };
-    keeps_expiry.then_some("a put that keeps the expiry")
+    let txn = match operation {
+        kv::Operation::Put(put) => return of_put(put),
+        kv::Operation::Increment(add) => return add.is_initial_ttl.then_some(INITIAL_TTL),
+        kv::Operation::Txn(txn) => txn,
+        _ => return None,
+    };
+    let of_steps = txn.operations().filter_map(|step| match step {
+        TxnOperation::Put(put) => of_put(put),
+        TxnOperation::Increment(add) => add.is_initial_ttl.then_some(INITIAL_TTL),
+        _ => None,
+    });
+    let others = [
+        txn.guard().map(|_| (GUARDS_VERSION, "a guarded write")),
+        txn.compares_digest().then_some((CONTENTION_VERSION, "comparing an interval")),
+        txn.replaces_interval().then_some((CONTENTION_VERSION, "replacing an interval")),
+    ];
+    of_steps.chain(others.into_iter().flatten()).max()
 }
 
 /// Refuses a keyspace of `kind` unless that is etcd's.

@@ -12,7 +12,7 @@
 //!    the transaction.
 //! 3. `Finish`: range 2 runs that branch, and unlocks `bob`. A `Finish` without a branch aborts.
 //!
-//! If a request with priority conflicts on `bob`, the attempt *gives way*: it aborts, and the
+//! If an older request needs `bob` before step 2, the attempt *gives way*: it aborts, and the
 //! transaction needs another attempt. If the home's leader crashes, range 2's *resolver*, a
 //! background task, asks for the outcome and finishes or aborts the part. A `Registration` lists
 //! the attempt as running on this node, so that a resolver is not told to abort it.
@@ -65,9 +65,8 @@ pub(super) struct AttemptPlan {
     pub parts: Vec<RangeShare>,
     /// Time limit of each check of a part that has not voted yet.
     pub probe_wait: Duration,
-    /// The range at which the previous attempt gave way. It votes before the other parts, which
-    /// would otherwise be stored and aborted for as long as that conflict lasts.
-    pub contested: Option<RangeId>,
+    /// Whether the attempt gives way if a compare seems to fail; see [`super::refutation`].
+    pub may_be_refuted: bool,
 }
 
 /// A transaction that was committed, by this attempt or an earlier one, and has been finished.
@@ -82,12 +81,12 @@ pub(super) struct Decided {
 
 /// The reason why an attempt was not decided.
 pub(super) enum Failure {
-    /// It conflicts with a request that has priority, in this part or at the home.
-    Conflict(Option<RangeId>),
+    /// It has given way.
+    Conflict,
     /// A range has split, so the shares have to be divided again.
     Split,
-    /// The range of this position is unavailable.
-    Unavailable(u64, ApiError),
+    /// The range of a part is unavailable.
+    Unavailable(ApiError),
     /// The request ends with this error. If that is an unknown outcome, `Decide` may be applied.
     Final(ApiError),
 }
@@ -95,7 +94,7 @@ pub(super) enum Failure {
 impl From<ApiError> for Failure {
     fn from(error: ApiError) -> Self {
         match error {
-            ApiError::GaveWay => Self::Conflict(None),
+            ApiError::GaveWay => Self::Conflict,
             ApiError::Split { .. } => Self::Split,
             error => Self::Final(error),
         }
@@ -113,13 +112,7 @@ impl TxnService {
         report: Sender<Result<Decided, Failure>>,
     ) {
         let mut contacted = Vec::new();
-        let result = match self.collect_votes(&request, &plan, &mut contacted).await {
-            Ok(votes) => self.decide(&request, &plan, votes).await,
-            Err((failure, refused_by)) => {
-                contacted.retain(|range_span| Some(range_span.range) != refused_by);
-                Err(failure)
-            }
-        };
+        let result = self.vote_and_decide(&request, &plan, &mut contacted).await;
         // From here on the attempt cannot commit, so a part that asks for the outcome may be
         // aborted.
         registration.stop_running();
@@ -129,7 +122,7 @@ impl TxnService {
             }
             result => result,
         };
-        if matches!(result, Err(Failure::Conflict(_))) {
+        if matches!(result, Err(Failure::Conflict)) {
             // `sometimes!` records for tests that this case was reached.
             sometimes!(TXN_GAVE_WAY);
             self.observer.transaction(TxnEvent::Conflict);
@@ -167,34 +160,46 @@ impl TxnService {
         }
     }
 
-    /// Returns the votes of all parts, or the first failure. Adds each part that it contacts to
-    /// `contacted`.
+    /// Takes the attempt's turn in all its ranges, and proposes `Decide`. Sets `contacted` to the
+    /// parts that may be stored or queued.
+    async fn vote_and_decide(
+        &self,
+        request: &TxnRequest,
+        plan: &Arc<AttemptPlan>,
+        contacted: &mut Vec<RangeSpan>,
+    ) -> Result<Decided, Failure> {
+        let (share, deadline) = (&plan.home.share.txn, request.call.deadline);
+        let reserved = request.replica.reserve(plan.attempt, share, plan.may_be_refuted, deadline);
+        let home = plan.home.range_span.range;
+        let reservation =
+            reserved.await.map_err(|error| self.router.proposal_error(home, error, deadline))?;
+        contacted.extend(plan.parts.iter().map(|placed| placed.range_span));
+        let votes = tokio::select! {
+            biased;
+            votes = self.collect_votes(request, plan) => votes,
+            () = reservation.wounded() => Err((Failure::Conflict, None)),
+        };
+        let votes = votes.map_err(|(failure, refused_by)| {
+            contacted.retain(|range_span| Some(range_span.range) != refused_by);
+            failure
+        })?;
+        self.decide(request, plan, votes).await
+    }
+
+    /// Returns the votes of all parts, or the first failure.
     async fn collect_votes(
         &self,
         request: &TxnRequest,
         plan: &AttemptPlan,
-        contacted: &mut Vec<RangeSpan>,
     ) -> Result<Vec<Vote>, (Failure, Option<RangeId>)> {
         let is_running = self.running.is_running(plan.attempt.id);
         assert!(is_running, "an attempt must be running before its first Prepare");
         let bytes: usize = plan.parts.iter().map(|placed| placed.share.encoded_len()).sum();
         let at_once = plan.parts.len() / (1 + bytes / PREPARING_BYTES_MAX);
-        let mut votes = Vec::new();
-        for is_contested in [true, false] {
-            let mut prepares = Vec::new();
-            for placed in &plan.parts {
-                if is_contested == (Some(placed.range_span.range) == plan.contested) {
-                    contacted.push(placed.range_span);
-                    prepares.push(self.prepare(request, plan, placed));
-                }
-            }
-            // Not in order, so that the first failure ends the wait.
-            let mut prepares = stream::iter(prepares).buffer_unordered(at_once.max(1));
-            while let Some(vote) = prepares.try_next().await? {
-                votes.push(vote);
-            }
-        }
-        Ok(votes)
+        let prepares: Vec<_> =
+            plan.parts.iter().map(|placed| self.prepare(request, plan, placed)).collect();
+        // Not in order, so that the first failure ends the wait.
+        stream::iter(prepares).buffer_unordered(at_once.max(1)).try_collect().await
     }
 
     /// Returns the vote of a part. A failure names its range if that certainly stored nothing.
@@ -206,8 +211,9 @@ impl TxnService {
     ) -> Result<Vote, (Failure, Option<RangeId>)> {
         let locator = Locator::RangeSpanByKeyspaceId(*range_span);
         let error = loop {
+            let AttemptPlan { attempt, may_be_refuted, .. } = *plan;
             let prepare =
-                Prepare { attempt: plan.attempt, home: request.home, share: share.clone() };
+                Prepare { attempt, home: request.home, share: share.clone(), may_be_refuted };
             let voted = tokio::select! {
                 biased;
                 voted = self.execute(&request.call, locator, prepare.into()) => voted,
@@ -224,9 +230,9 @@ impl TxnService {
         let refused_by = (!error.is_unknown()).then_some(range_span.range);
         match Failure::from(error) {
             Failure::Final(error) if is_unavailable(&error) => {
-                Err((Failure::Unavailable(range_span.span.start, error), refused_by))
+                self.memory.note_unavailable(range_span.range);
+                Err((Failure::Unavailable(error), refused_by))
             }
-            Failure::Conflict(_) => Err((Failure::Conflict(refused_by), refused_by)),
             failure => Err((failure, refused_by)),
         }
     }
@@ -268,7 +274,8 @@ impl TxnService {
         assert!(is_running || defect!(ATTEMPT_ENDS_BY_CLOCK), "only a running attempt may decide");
         assert_eq!(votes.len(), plan.parts.len(), "a decision needs the vote of every part");
         let share = plan.home.share.clone();
-        let decide = Decide { attempt: plan.attempt, payload: *payload, share, votes };
+        let decide =
+            Decide { attempt: plan.attempt, payload: *payload, share, votes, is_refuted: false };
         let ApiResponse { header, value } = if defect!(DECIDE_FORWARDED) {
             Box::pin(self.decide_anywhere(request, decide)).await?
         } else {

@@ -10,7 +10,7 @@
 //! 4. Range 2 *finishes* its part: it writes `bob` and releases the lock.
 //!
 //! Another attempt follows after a split, after a range was unavailable, or after the attempt *gave
-//! way*: it aborted in favor of a conflicting request. Retries by the client itself are
+//! way*: it aborted in favor of an older request. Retries by the client itself are
 //! deduplicated by its *session*, in which the home stores the result.
 //!
 //! The protocol needs a recent *cluster version*, the feature level that is raised once all nodes
@@ -26,25 +26,27 @@ use holdfast_model::{KeyspaceId, millis};
 use holdfast_replica::Replica;
 use holdfast_runtime::account::Scheduled;
 use holdfast_runtime::stages::{self, Stage, during};
-use holdfast_runtime::{Backoff, Deadline, sleep};
+use holdfast_runtime::{Backoff, Deadline};
 use tokio::sync::oneshot;
 
 use super::attempt::{AttemptPlan, Decided, Failure};
+use super::memory::Undecided;
 use super::shares::{RangeShare, divide};
 use super::{RingExtent, TRANSACTIONS_VERSION, TxnService, check_flat, not_committed, sessions};
 use crate::local::compare_epochs;
 use crate::router::{CoordinatorResult, RetryBackoff, response_deadline};
 use crate::topology::{Locator, epoch_of, not_hosted};
-use crate::types::{ApiError, CallContext, SessionTag};
+use crate::types::{ApiError, ApiResponse, CallContext, SessionTag};
 
 /// Time in which a part that has not voted yet must show that it has a leader with a quorum. It
 /// doubles with each attempt that fails for that reason.
 const PROBE_WAIT: Backoff = Backoff::new(Duration::from_secs(1), Duration::MAX);
-/// Growth of the pause with each conflict of a request. It is small, because only the first
-/// request in the queue retries, and the others wait for it.
-const CONFLICT_PAUSE_STEP: Duration = Duration::from_millis(1);
-/// Longest pause after a conflict.
-const CONFLICT_PAUSE_MAX: Duration = Duration::from_millis(250);
+/// The pauses after an attempt has given way. It keeps its age, and so its place in every queue,
+/// but it may have given way to a split, or to a lease that is about to end.
+const CONFLICT_PAUSE: Backoff =
+    Backoff::new(Duration::from_millis(1), Duration::from_millis(100)).immediate_first();
+/// Number of atomic reads that may fail to refute a request before it takes its turn regardless.
+const REFUTATIONS_MAX: usize = 3;
 
 /// A transaction at its coordinator.
 pub(super) struct TxnRequest {
@@ -68,6 +70,13 @@ pub(super) struct TxnRequest {
     pub age_ms: u64,
 }
 
+/// The way in which a request was settled.
+enum Verdict {
+    Decided(Decided),
+    /// Its compares fail, and this is its response.
+    Refuted(ApiResponse<kv::Outcome>),
+}
+
 impl TxnRequest {
     /// Returns the address by which the router finds the range that owns `position` in the
     /// request's keyspace.
@@ -77,8 +86,7 @@ impl TxnRequest {
 }
 
 impl TxnService {
-    /// Runs a transaction whose home `replica` leads. It must be *flat*: without nested
-    /// transactions, and without compares of intervals.
+    /// Runs a transaction whose home `replica` leads. It must be [flat](check_flat).
     pub(super) async fn coordinate(
         self: &Arc<Self>,
         replica: Replica,
@@ -129,7 +137,7 @@ impl TxnService {
             reads_all_ranges,
             replica,
             home,
-            age_ms: self.queue.age_of(session).unwrap_or_else(|| millis(self.clock.wall())),
+            age_ms: self.memory.age_of(session).unwrap_or_else(|| millis(self.clock.wall())),
         });
         let rates = self.router.rates();
         let Some(budget) = rates.budget(range, &request.call.identity) else {
@@ -141,13 +149,20 @@ impl TxnService {
 
     /// Decides a transaction, and builds the response that is `due`.
     async fn run(self: &Arc<Self>, request: &Arc<TxnRequest>, due: Deadline) -> CoordinatorResult {
-        let decided = self.decide_eventually(request, due).await;
-        if matches!(decided, Err(ApiError::NoQuorum(_))) && request.replica.is_leader() {
-            // Waits for a quorum: a leader that is cut off would otherwise claim the parts' keys
-            // again at once.
-            let _ = self.probe(request.at(request.home), request.call.deadline).await;
+        let TxnRequest { session, age_ms, .. } = **request;
+        let undecided = Undecided { memory: &self.memory, session, age_ms };
+        let verdict = self.decide_eventually(request, due).await;
+        if matches!(verdict, Err(ApiError::NoQuorum(_))) && request.replica.is_leader() {
+            // A leader that is cut off would otherwise claim the parts' keys again at once.
+            self.memory.note_unavailable(request.replica.options().range);
         }
-        self.respond(request, decided?).await.map_err(|error| ApiError::OutcomeUnknown {
+        let verdict = verdict?;
+        undecided.decided();
+        let decided = match verdict {
+            Verdict::Decided(decided) => decided,
+            Verdict::Refuted(response) => return Ok(response),
+        };
+        self.respond(request, decided).await.map_err(|error| ApiError::OutcomeUnknown {
             reason: format!("the transaction was decided, but its results are missing: {error}"),
             deadline: error.is_late() || request.call.deadline.has_passed(),
         })
@@ -156,65 +171,60 @@ impl TxnService {
     /// Divides the request among the ranges of the current routes.
     pub(super) fn shares_of(&self, request: &TxnRequest) -> Result<Vec<RangeShare>, ApiError> {
         let TxnRequest { keyspace, txn, home, reads_all_ranges, .. } = request;
-        divide(&self.topology.routes(), *keyspace, txn, *home, *reads_all_ranges)
+        let routes = self.topology.routes();
+        divide(&routes, *keyspace, txn, *home, *reads_all_ranges, self.allows_remote_leases())
     }
 
-    /// Runs attempts until one is decided and finished, or the response is `due`.
-    /// The `ticket` is the request's place in the queue of conflicting requests, and `contested` is
-    /// the range at which the previous attempt gave way.
+    /// Runs attempts until the request is refuted, or is decided and finished, or the response is
+    /// `due`.
     async fn decide_eventually(
         self: &Arc<Self>,
         request: &Arc<TxnRequest>,
         due: Deadline,
-    ) -> Result<Decided, ApiError> {
+    ) -> Result<Verdict, ApiError> {
         let deadline = request.call.deadline;
-        let mut probe_wait = PROBE_WAIT;
+        let (mut probe_wait, mut conflict_pause) = (PROBE_WAIT, CONFLICT_PAUSE);
         let mut retries = RetryBackoff::new(deadline);
         let mut may_open_session = true;
-        let (mut conflicts, mut contested) = (0_u32, None);
-        let mut ticket = self.queue.ticket(request);
-        while ticket.wait_for_older().await {
-            let plan = AttemptPlan { contested, ..self.plan(request, probe_wait.peek())? };
-            let began = self.clock.monotonic();
-            let result = if ticket.is_queued() && is_behind_older(&request.replica, &plan) {
-                Err(Failure::Conflict(contested))
+        let mut refutations = if self.may_refute(&request.txn) { REFUTATIONS_MAX } else { 0 };
+        // No single range can tell whether the compare of an interval fails.
+        let mut is_in_doubt = request.txn.compares_digest();
+        loop {
+            let mut plan = self.plan(request, probe_wait.peek())?;
+            plan.may_be_refuted = refutations > 0;
+            let result = if Box::pin(self.await_availability(request, &plan)).await? {
+                continue;
+            } else if std::mem::take(&mut is_in_doubt) && plan.may_be_refuted {
+                refutations -= 1;
+                match Box::pin(self.refute(request, &plan)).await {
+                    Ok(Some(response)) => return Ok(Verdict::Refuted(response)),
+                    Ok(None) => continue,
+                    Err(error) => Err(error.into()),
+                }
             } else {
                 self.attempt(request, plan, due).await
             };
             let cause = match result {
-                Ok(decided) => {
-                    ticket.finish();
-                    return Ok(decided);
-                }
+                Ok(decided) => return Ok(Verdict::Decided(decided)),
                 Err(Failure::Final(ApiError::SessionExpired)) if may_open_session => {
                     may_open_session = false;
                     Box::pin(self.provide_session(request)).await?;
                     continue;
                 }
                 Err(Failure::Final(error)) => return Err(error),
-                Err(Failure::Conflict(range)) => {
-                    ticket.join();
-                    (conflicts, contested) = (conflicts + 1, range);
-                    // Attempts slow down under load, which a fixed rate of retries would increase.
-                    let took = self.clock.monotonic().saturating_sub(began);
-                    let longest = (took + CONFLICT_PAUSE_STEP * conflicts).min(CONFLICT_PAUSE_MAX);
-                    let pause = longest * (512 + (self.entropy.u64() % 512) as u32) / 1_024;
-                    if pause >= deadline.remaining() {
-                        break;
+                Err(Failure::Conflict) => {
+                    is_in_doubt = true;
+                    let pause = conflict_pause.sleep_within(deadline, &*self.entropy);
+                    if during(Stage::Claim, pause).await {
+                        continue;
                     }
-                    during(Stage::Claim, sleep(pause)).await;
-                    continue;
+                    return Err(keys_in_use());
                 }
                 Err(Failure::Split) => {
                     ApiError::Deadline("a range of the transaction is splitting".into())
                 }
-                Err(Failure::Unavailable(position, error)) => {
-                    ticket.leave();
+                Err(Failure::Unavailable(error)) => {
                     probe_wait.advance();
-                    // Attempts that cannot succeed would keep the keys of healthy ranges claimed.
-                    if !deadline.has_passed() {
-                        self.probe(request.at(position), deadline).await.map_err(not_committed)?;
-                    }
                     not_committed(error)
                 }
             };
@@ -222,7 +232,24 @@ impl TxnService {
                 return Err(cause);
             }
         }
-        Err(ApiError::Deadline("other requests are using the transaction's keys".into()))
+    }
+
+    /// Waits until the ranges of `plan` that were unavailable serve reads. An attempt that cannot
+    /// succeed would keep the keys of healthy ranges claimed. Returns whether there were any.
+    async fn await_availability(
+        &self,
+        request: &TxnRequest,
+        plan: &AttemptPlan,
+    ) -> Result<bool, ApiError> {
+        let mut ranges = plan.parts.iter().chain([&plan.home]).map(|share| share.range_span);
+        // `defect!` is true only if a test enables the seeded bug of that name.
+        let unavailable = ranges.find(|it| self.memory.is_unavailable(it.range));
+        let Some(it) = unavailable.filter(|_| !defect!(OUTAGE_FORGOTTEN)) else { return Ok(false) };
+        self.probe(request.at(it.span.start), request.call.deadline)
+            .await
+            .map_err(not_committed)?;
+        self.memory.note_available(it.range);
+        Ok(true)
     }
 
     /// Plans the next attempt, if this replica can still decide it.
@@ -247,7 +274,14 @@ impl TxnService {
             .map_err(|e| self.router.learn_from_error(range, e))?;
         // The ID 0 stands for no attempt.
         let attempt = Attempt { age_ms: request.age_ms, id: self.entropy.u64().max(1), term };
-        Ok(AttemptPlan { attempt, epoch: expected_epoch, home, parts, probe_wait, contested: None })
+        Ok(AttemptPlan {
+            attempt,
+            epoch: expected_epoch,
+            home,
+            parts,
+            probe_wait,
+            may_be_refuted: false,
+        })
     }
 
     /// Runs one attempt in a task of its own, which continues if the client disconnects.
@@ -271,7 +305,7 @@ impl TxnService {
             }
             .into());
         };
-        if matches!(result, Err(Failure::Conflict(_) | Failure::Split)) {
+        if matches!(result, Err(Failure::Conflict | Failure::Split)) {
             // The next attempt would conflict with the parts of this one.
             let _ = request.call.deadline.limit(task).await;
         }
@@ -279,10 +313,7 @@ impl TxnService {
     }
 }
 
-/// Whether an older attempt has claimed keys of the home's share. `Decide` would probably give way,
-/// after the parts of `plan` have blocked other requests.
-fn is_behind_older(home: &Replica, plan: &AttemptPlan) -> bool {
-    let claims = kv::Claims::of(&kv::Operation::Txn(plan.home.share.txn.clone()));
-    let parts = home.reader().parts();
-    parts.conflicting(&claims).any(|prepared| prepared.attempt < plan.attempt)
+/// The error of a request that has waited for conflicting ones until its deadline.
+fn keys_in_use() -> ApiError {
+    ApiError::Deadline("other requests are using the transaction's keys".into())
 }

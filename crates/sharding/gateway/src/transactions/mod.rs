@@ -21,8 +21,10 @@
 //! if a decision is stored, and aborts it otherwise.
 //!
 //! The module `shares` divides a request, `coordinator` runs one `attempt` after another, and
-//! `results` builds the response. The `resolver` completes what a coordinator leaves behind, and
-//! `queue` orders requests for hot keys. See also `docs/internals/transactions.md`.
+//! `results` builds the response. The `resolver` completes what a coordinator leaves behind.
+//! `atomic_read` runs transactions that only read, and `refutation` those whose compares have
+//! failed. Neither needs claims. `sweeps` deletes the keys of leases in other ranges.
+//! See also `docs/internals/transactions.md`.
 //!
 //! `wide_reads` reads the intervals that have keys in all ranges, and `single_range` runs
 //! transactions within one range until the cluster is upgraded to version 6, which has this
@@ -37,15 +39,18 @@
 //! * A response is sent, and a decision is deleted, only after all parts have finished.
 //! * Every error after the decision is reported to the client as an unknown outcome.
 
+mod atomic_read;
 mod attempt;
 mod coordinator;
-mod queue;
+mod memory;
+mod refutation;
 mod resolver;
 mod results;
 mod running;
 mod sessions;
 mod shares;
 mod single_range;
+mod sweeps;
 mod wide_reads;
 
 use std::sync::Arc;
@@ -54,25 +59,30 @@ use std::time::Duration;
 use holdfast_env::{Clock, Entropy, defect};
 use holdfast_kv as kv;
 use holdfast_kv::command::Txn;
-use holdfast_model::Term;
+use holdfast_model::{KeyspaceId, LeaseId, Term};
 use holdfast_replica::{Replica, Role};
 use holdfast_runtime::{BoxFuture, Deadline, Tasks};
 use holdfast_wire::peer::v1::{ForwardRequest, ForwardResponse};
 
 use crate::auth::Identity;
+use crate::disk::DiskReader;
 use crate::query::{Query, ReadResponse, ReadSpec};
 use crate::router::{CoordinatorResult, Router};
-use crate::topology::{Locator, Topology};
+use crate::topology::{Locator, Topology, no_keyspace};
 use crate::types::{ApiError, CallContext, Header, Observer, SessionTag};
 use crate::validation::Validator;
 
-pub(crate) use queue::ConflictQueue;
+pub(crate) use atomic_read::AtomicRead;
+pub(crate) use memory::CoordinatorMemory;
 pub use resolver::{BlockedTransaction, BlockedTransactions};
 pub(crate) use running::RunningAttempts;
 pub(crate) use shares::{RingExtent, check_flat};
 
 /// The first cluster version that has transactions across ranges.
 pub(crate) const TRANSACTIONS_VERSION: u32 = 6;
+/// The first cluster version in which transactions compare and replace intervals, are refuted
+/// without claims, and serve snapshot scans.
+pub(crate) const CONTENTION_VERSION: u32 = 7;
 
 /// Coordinates and completes transactions across ranges.
 pub(crate) struct TxnService {
@@ -80,9 +90,10 @@ pub(crate) struct TxnService {
     pub topology: Arc<Topology>,
     pub validator: Arc<Validator>,
     pub running: Arc<RunningAttempts>,
-    pub queue: Arc<ConflictQueue>,
+    pub memory: Arc<CoordinatorMemory>,
     /// The parts whose decision this node's leaders cannot learn.
     pub blocked: BlockedTransactions,
+    pub disk: Arc<DiskReader>,
     pub tasks: Tasks,
     pub observer: Arc<dyn Observer>,
     pub clock: Arc<dyn Clock>,
@@ -159,9 +170,17 @@ impl TxnService {
                 Some(kv::Operation::Resolve(resolve)) if call.identity.is_system() => {
                     self.serve_resolve(&home, &call, resolve).await
                 }
+                Some(kv::Operation::EndSweep(sweep)) if call.identity.is_system() => {
+                    let sweep = call.deadline.limit(self.sweep(&home, LeaseId(sweep.lease))).await;
+                    sweep.map_err(|_| ApiError::Deadline("the lease has many keys".into()))?
+                }
                 _ => Err(ApiError::PermissionDenied),
             }
         })
+    }
+
+    fn name_of(&self, keyspace: KeyspaceId) -> Result<String, ApiError> {
+        self.topology.keyspace_with_id(keyspace).ok_or_else(|| no_keyspace(keyspace))
     }
 
     /// Executes an operation outside of any session. It is boxed to keep its callers small.

@@ -7,6 +7,8 @@
 //! * `Resolve`: ask the home of an old part for the decision, and finish or abort the part.
 //! * `Finish`: send a stored decision to all its parts.
 //! * `Forget`: delete the decisions that all parts have confirmed.
+//!
+//! It also runs the [sweeps and repairs](super::sweeps) of leases that have keys in other ranges.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -19,9 +21,9 @@ use holdfast_env::lock::Mutex;
 use holdfast_env::{defect, sometimes};
 use holdfast_kv as kv;
 use holdfast_kv::command::{Finish, Forget, Resolve};
-use holdfast_model::RangeId;
+use holdfast_model::{KeyspaceId, LeaseId, RangeId};
 use holdfast_replica::Replica;
-use holdfast_runtime::{stall_point, timeout};
+use holdfast_runtime::{sleep, stall_point, timeout};
 
 use super::{TxnService, system_call};
 use crate::router::CoordinatorResult;
@@ -38,6 +40,10 @@ const REQUEST_WAIT_MIN: Duration = Duration::from_secs(1);
 const REQUEST_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of decisions that one `Forget` deletes.
 const FORGOTTEN_MAX: usize = 16_384;
+/// Maximum number of leases that a resolver sweeps concurrently.
+const SWEEPS_MAX: usize = 256;
+/// Pause after a sweep or a repair has failed.
+const SWEEP_RETRY: Duration = Duration::from_secs(1);
 
 /// A part of a transaction that the leader of its range has failed to resolve.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +75,8 @@ enum Job {
     Resolve { attempt: u64, home: u64 },
     Finish { attempt: u64 },
     Forget,
+    Sweep(LeaseId),
+    Repair { floor: u64 },
 }
 
 /// The age and last failure of a job that is still needed.
@@ -79,9 +87,17 @@ struct Progress {
 }
 
 impl TxnService {
-    /// Starts the resolver of a replica that needs one.
+    /// Starts the resolver of a replica that needs one, and lets the replica send wounds.
     pub(crate) fn start_resolver_if_needed(self: &Arc<Self>, replica: &Replica) {
         let range = replica.options().range;
+        replica.send_wounds_with(|| {
+            let service = Arc::downgrade(self);
+            Box::new(move |keyspace, wound| {
+                if let Some(service) = service.upgrade() {
+                    service.tasks.spawn_until_stop(service.clone().send_wound(keyspace, wound));
+                }
+            })
+        });
         if needs_resolver(replica) && !self.blocked.0.lock().contains_key(&range) {
             self.blocked.0.lock().insert(range, None);
             self.tasks.spawn_until_stop(self.clone().run_resolver(replica.clone()));
@@ -95,15 +111,27 @@ impl TxnService {
         call: &CallContext,
         resolve: Resolve,
     ) -> CoordinatorResult {
+        let is_running = self.running.is_running(resolve.attempt);
+        if resolve.is_wound && is_running {
+            sometimes!(TXN_WOUNDED);
+            home.wound(resolve.attempt);
+        }
         // `defect!` is true only if a test enables the seeded bug of that name. This one aborts an
         // attempt that may still commit.
-        if self.running.is_running(resolve.attempt) && !defect!(ABORT_WHILE_RUNNING) {
+        if resolve.is_wound || is_running && !defect!(ABORT_WHILE_RUNNING) {
             return Ok(ApiResponse {
                 header: self.topology.header_of(home),
                 value: kv::Outcome::Noop,
             });
         }
         self.router.propose_at(home, call, kv::Command::single(resolve)).await
+    }
+
+    /// Asks the coordinator of an attempt to abort it. The request that waits repeats a lost wound.
+    async fn send_wound(self: Arc<Self>, keyspace: KeyspaceId, wound: Resolve) {
+        let home = Locator::PositionByKeyspaceId { keyspace, position: wound.home };
+        let command = kv::Command::single(wound);
+        let _ = self.send_to_coordinator(&system_call(REQUEST_WAIT_MIN), home, &command).await;
     }
 
     async fn run_resolver(self: Arc<Self>, replica: Replica) {
@@ -114,7 +142,15 @@ impl TxnService {
             let mut before = std::mem::take(&mut needed);
             for job in self.jobs_of(&replica) {
                 let Progress { age, failure } = before.remove(&job).unwrap_or_default();
-                let is_due = age >= RESOLVE_AFTER || !matches!(job, Job::Resolve { .. });
+                let is_due = match job {
+                    Job::Resolve { .. } => age >= RESOLVE_AFTER,
+                    // A revocation has a round in which to sweep its lease itself.
+                    Job::Sweep(_) => {
+                        let sweeps = started.range(Job::Sweep(LeaseId(0))..);
+                        age >= ROUND && sweeps.count() < SWEEPS_MAX
+                    }
+                    _ => true,
+                };
                 if is_due && started.insert(job) {
                     running.push(self.run_job(&replica, job, age));
                 }
@@ -150,6 +186,10 @@ impl TxnService {
                 jobs.insert(Job::Finish { attempt });
             }
         }
+        if !replica.reader().is_suspended() {
+            jobs.extend(replica.reader().sweeps().iter().copied().map(Job::Sweep));
+        }
+        jobs.extend(replica.reader().repair_due().map(|floor| Job::Repair { floor }));
         jobs
     }
 
@@ -167,9 +207,8 @@ impl TxnService {
                     Locator::PositionByKeyspaceId { keyspace: config.keyspace, position: home };
                 let finish = Finish { attempt, position: config.span.start, branch: None };
                 let wait = age.clamp(REQUEST_WAIT_MIN, REQUEST_WAIT_MAX);
-                let resolving =
-                    self.resolve(replica, locator, Resolve { attempt, home }, finish, wait);
-                if let Err(cause) = resolving.await {
+                let resolve = Resolve { attempt, home, is_wound: false };
+                if let Err(cause) = self.resolve(replica, locator, resolve, finish, wait).await {
                     let home = self.topology.resolve(locator).ok().map(|target| target.range);
                     return (job, Some(BlockedTransaction { home, age, cause }));
                 }
@@ -191,6 +230,16 @@ impl TxnService {
                 let forget = kv::Command::single(Forget { attempts });
                 let _ =
                     self.router.propose_at(replica, &system_call(REQUEST_WAIT_MAX), forget).await;
+            }
+            Job::Sweep(lease) => {
+                if Box::pin(self.sweep(replica, lease)).await.is_err() {
+                    sleep(SWEEP_RETRY).await;
+                }
+            }
+            Job::Repair { floor } => {
+                if Box::pin(self.repair(replica, floor)).await.is_err() {
+                    sleep(SWEEP_RETRY).await;
+                }
             }
         }
         (job, None)
@@ -222,9 +271,13 @@ impl TxnService {
 
 fn needs_resolver(replica: &Replica) -> bool {
     let reader = replica.reader();
-    replica.is_leader()
-        && (reader.has_parts() || !reader.decisions().is_empty())
-        && !replica.has_ended()
+    let has_work = || {
+        reader.has_parts()
+            || !reader.decisions().is_empty()
+            || !reader.sweeps().is_empty() && !reader.is_suspended()
+            || reader.repair_due().is_some()
+    };
+    replica.is_leader() && has_work() && !replica.has_ended()
 }
 
 fn may_forget(replica: &Replica, attempt: u64) -> bool {

@@ -16,7 +16,7 @@
 
 use holdfast_env::{defect, sometimes};
 use holdfast_kv as kv;
-use holdfast_kv::command::{RangeReadPoint, Replay, TxnOperation, TxnShare};
+use holdfast_kv::command::{LeaseAction, RangeReadPoint, Replay, TxnOperation, TxnShare};
 use holdfast_runtime::stall_point;
 
 use super::TxnService;
@@ -29,15 +29,21 @@ use crate::types::{ApiError, ApiResponse};
 
 /// The outcome of one share.
 struct ShareOutcome {
-    /// For each result, the index of its step in the whole branch.
-    steps: Vec<u32>,
+    /// For each result, the index of its step in the whole branch; `None` for a step that attaches
+    /// the key of a put, which has the result.
+    steps: Vec<Option<u32>>,
     outcome: kv::TxnOutcome,
 }
 
 impl ShareOutcome {
     fn new(share: &TxnShare, outcome: kv::TxnOutcome) -> Self {
         let steps = if outcome.succeeded { &share.success_steps } else { &share.failure_steps };
-        Self { steps: steps.clone(), outcome }
+        let steps = share.txn.branch(outcome.succeeded).iter().zip(steps).map(|(step, index)| {
+            let is_added = matches!(&step.operation, Some(TxnOperation::Lease(step))
+                if step.action() == LeaseAction::Attach);
+            (!is_added).then_some(*index)
+        });
+        Self { steps: steps.collect(), outcome }
     }
 }
 
@@ -84,6 +90,10 @@ impl TxnService {
         }
         let mut outcome = kv::TxnOutcome { succeeded, revision, ..kv::TxnOutcome::default() };
         merge(&mut outcome, request.txn.branch(succeeded).len(), shares);
+        if let (true, Some(across)) = (request.txn.is_snapshot(), &mut outcome.across) {
+            across.points.clone_from(&bases);
+            return Ok(ApiResponse { header, value: kv::Outcome::Txn(outcome) });
+        }
         let mut steps = request.txn.branch(succeeded).iter();
         let reads = steps.any(|step| matches!(step.operation, Some(TxnOperation::Range(_))));
         // A step that reads an interval with keys in all ranges has only locked it during the
@@ -111,7 +121,9 @@ impl TxnService {
     ) -> Result<Vec<ShareOutcome>, ApiError> {
         let Some(base) = bases.iter().find(|base| base.span().covers(placed.range_span.span))
         else {
-            let outcome = kv::TxnOutcome { results_lost: true, ..kv::TxnOutcome::default() };
+            // A refuted transaction has bases only for the shares that have results.
+            let results_lost = succeeded || !placed.share.txn.failure.is_empty();
+            let outcome = kv::TxnOutcome { results_lost, ..kv::TxnOutcome::default() };
             return Ok(vec![ShareOutcome { steps: Vec::new(), outcome }]);
         };
         let (mut open, mut replayed) = (vec![placed.clone()], Vec::new());
@@ -158,6 +170,7 @@ fn merge(whole: &mut kv::TxnOutcome, steps: usize, shares: Vec<ShareOutcome>) {
         }
         across.points.extend_from_slice(outcome.points());
         for (index, step) in steps.iter().enumerate() {
+            let Some(step) = step else { continue };
             let revision = outcome.revision_of(index).0;
             let lowest = &mut across.revisions[*step as usize];
             if revision != 0 && (*lowest == 0 || revision < *lowest) {
@@ -165,7 +178,9 @@ fn merge(whole: &mut kv::TxnOutcome, steps: usize, shares: Vec<ShareOutcome>) {
             }
         }
         for (step, result) in steps.into_iter().zip(outcome.results) {
-            add_result(&mut whole.results[step as usize], result);
+            if let Some(step) = step {
+                add_result(&mut whole.results[step as usize], result);
+            }
         }
     }
     whole.across = Some(Box::new(across));

@@ -22,7 +22,7 @@ use holdfast_model::position;
 use super::shares::{no_keys, visit};
 use super::{TRANSACTIONS_VERSION, TxnService};
 use crate::auth::{Keys, Verb};
-use crate::permissions::{access_of, keys};
+use crate::permissions::{access_of, keys_compared};
 use crate::topology::Locator;
 use crate::types::{ApiError, ApiResponse, CallContext, SessionTag};
 
@@ -176,7 +176,7 @@ struct TxnKeys<'a> {
 impl<'a> TxnKeys<'a> {
     fn collect(&mut self, txn: &'a Txn) {
         for compare in &txn.compares {
-            self.add(keys(&compare.key, &compare.end));
+            self.add(keys_compared(compare));
         }
         for step in txn.success.iter().chain(&txn.failure) {
             match &step.operation {

@@ -92,7 +92,7 @@ pub enum TxnEvent {
     Waited(Duration),
     /// A consistent read of several ranges found that its keys had changed, and must be repeated.
     SnapshotRetried,
-    /// A snapshot scan had to pause the commands of all ranges to get consistent revisions.
+    /// A snapshot scan had to make its keys stand still to get consistent revisions.
     SnapshotCut,
 }
 

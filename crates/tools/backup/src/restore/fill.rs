@@ -28,7 +28,7 @@ use super::target::{RangeClient, TargetRange};
 use super::{Observer, Step};
 use crate::merge::{self, MERGES_MAX, MemoryBudget, overlap};
 use crate::snapshot::detached;
-use crate::{Error, Result, Snapshot};
+use crate::{Result, Snapshot};
 
 /// The size of a batch, which keeps the entries of the Raft log small.
 pub(super) const BATCH: BatchLimits = BatchLimits { records: 5_000, bytes: 1024 * 1024 };
@@ -85,9 +85,14 @@ impl Fill<'_> {
         self.observer.step(self.name, Step::Import(versions));
         let merges = MemoryBudget::new(merge::RESTORE_MEMORY_BYTES);
         let budget = Budget { merges, queues: Semaphore::new(QUEUED_BYTES_MAX) };
+        // A key can have a lease of any span.
+        let (mut all, mut leases) = (self.snapshot.leases(Span::ALL), Vec::new());
+        while let Some(lease) = all.next().await? {
+            leases.push(lease.id);
+        }
         let mut imports = Vec::new();
         for group in &groups {
-            imports.push(self.import(group, &budget));
+            imports.push(self.import(group, &leases, &budget));
         }
         let imported: Vec<Vec<(TargetRange, Cursor)>> =
             stream::iter(imports).buffer_unordered(MERGES_MAX).try_collect().await?;
@@ -102,10 +107,12 @@ impl Fill<'_> {
         Ok(FillCounts { keys, left_out })
     }
 
-    /// Imports what the ranges of a group lack, and returns their cursors.
+    /// Imports what the ranges of a group lack, and returns their cursors. `leases` has the sorted
+    /// IDs of all leases of the keyspace.
     async fn import(
         &self,
         group: &FillGroup,
+        leases: &[u64],
         budget: &Budget,
     ) -> Result<Vec<(TargetRange, Cursor)>> {
         let mut probes = Vec::new();
@@ -129,7 +136,7 @@ impl Fill<'_> {
             batchers.push(batcher);
             senders.push(sender.run(self.ranges, origin));
         }
-        let packing = self.pack(&group.sources, batchers, &budget.merges);
+        let packing = self.pack(&group.sources, leases, batchers, &budget.merges);
         Ok(try_join(packing, try_join_all(senders)).await?.0)
     }
 
@@ -138,18 +145,18 @@ impl Fill<'_> {
     async fn pack(
         &self,
         sources: &[Span],
+        leases: &[u64],
         mut batchers: Vec<Batcher<'_>>,
         memory: &MemoryBudget,
     ) -> Result<Vec<(TargetRange, Cursor)>> {
-        let mut leases = Vec::new();
         if batchers.iter().any(|batcher| batcher.cursor.stage <= Stage::Keys) {
-            leases = self.pack_leases(sources, &mut batchers).await?;
+            self.pack_leases(sources, &mut batchers).await?;
         }
         for source in sources {
             let mut unread = merge::versions(self.snapshot.layers(), *source);
             if !batchers.iter().all(|batcher| batcher.cursor.is_past(Stage::Keys, source.start)) {
                 let _memory = memory.reserve(self.snapshot.layers(), *source).await;
-                unread -= self.pack_keys(*source, &leases, &mut batchers).await?;
+                unread -= self.pack_keys(*source, leases, &mut batchers).await?;
             }
             self.observer.advanced(unread);
         }
@@ -168,19 +175,12 @@ impl Fill<'_> {
         Ok(cursors)
     }
 
-    /// Returns the sorted IDs of the leases of `sources`.
-    async fn pack_leases(
-        &self,
-        sources: &[Span],
-        batchers: &mut [Batcher<'_>],
-    ) -> Result<Vec<u64>> {
+    async fn pack_leases(&self, sources: &[Span], batchers: &mut [Batcher<'_>]) -> Result<()> {
         let (Some(first), Some(last)) = (sources.first(), sources.last()) else {
-            return Ok(Vec::new());
+            return Ok(());
         };
         let mut leases = self.snapshot.leases(Span { start: first.start, end: last.end });
-        let mut ids = Vec::new();
         while let Some(lease) = leases.next().await? {
-            ids.push(lease.id);
             if let Some(owner) = owner(batchers, LeaseId(lease.id).position()) {
                 batchers[owner].lease(lease).await;
             }
@@ -188,7 +188,7 @@ impl Fill<'_> {
         for batcher in batchers {
             batcher.flush().await;
         }
-        Ok(ids)
+        Ok(())
     }
 
     /// Returns the number of versions that it has reported to the observer.
@@ -220,9 +220,6 @@ impl Fill<'_> {
                 batcher.left_out += 1;
                 continue;
             }
-            if lease != 0 && !batcher.target.span.contains(LeaseId(lease).position()) {
-                return Err(self.separated_from_lease(&merged.version));
-            }
             let version = KeyVersion { expires_at_ms: left_ms.unwrap_or(0), ..merged.version };
             batcher.key(source.start, detached(version)).await;
         }
@@ -230,17 +227,6 @@ impl Fill<'_> {
             batcher.flush().await;
         }
         Ok(reported)
-    }
-
-    fn separated_from_lease(&self, version: &KeyVersion) -> Error {
-        Error::Invalid(format!(
-            "key \"{}\" of keyspace {:?} would be in another range than its lease {}; restore \
-             with --ranges {} or fewer",
-            version.key.escape_ascii(),
-            self.snapshot.settings().name,
-            LeaseId(version.lease_id),
-            self.snapshot.undivided_ranges()
-        ))
     }
 }
 

@@ -42,7 +42,7 @@ fn tagged(world: &mut World, watermark: u64, seq: u64, operation: impl Into<Oper
 }
 
 fn add(key: &'static str) -> Increment {
-    Increment { key: key.into(), delta: 1, ttl_ms: 0 }
+    Increment { key: key.into(), delta: 1, ..Increment::default() }
 }
 
 fn txn(steps: impl IntoIterator<Item = TxnOperation>) -> Txn {

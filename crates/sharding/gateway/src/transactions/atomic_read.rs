@@ -1,13 +1,13 @@
-//! Runs read-only transactions across ranges (shards) without two-phase commit, and so without a
-//! log entry or a lock.
+//! Runs read-only transactions without a log entry or a lock.
 //!
 //! Example: a transaction reads `a` in range 1 and `b` in range 2. Round 1 reads `a` at revision 40
 //! and `b` at revision 17. Round 2 then asks both ranges whether these keys have changed since. If
 //! not, both values existed at one *moment* between the rounds, and this node evaluates the
-//! transaction on them. Otherwise it starts again; see [`super::snapshot`].
+//! transaction on them. Otherwise it starts again. If one range (shard) has all keys, round 1
+//! suffices.
 //!
-//! After three attempts, it falls back to two-phase commit. It also does if the results are too
-//! large, so that only the state machine reports that limit as an error.
+//! After three attempts, it falls back to an ordinary transaction. It also does if the results are
+//! too large, so that only the state machine reports that limit as an error.
 //!
 //! Terms:
 //! * A key's *position* is its hash. If it contains a `{tag}` in braces, only the tag is hashed.
@@ -18,19 +18,23 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use holdfast_access::Interval;
+use holdfast_env::{defect, sometimes};
 use holdfast_kv as kv;
-use holdfast_kv::command::{RangeRead, RangeReadPoint, Txn, TxnOperation, TxnStep, tag_position};
+use holdfast_kv::command::{
+    Compare, RangeRead, RangeReadPoint, Txn, TxnOperation, TxnStep, tag_position,
+};
 use holdfast_model::limits::{REQUEST_BYTES_MAX, SCAN_PAGE_KEYS_MAX};
-use holdfast_model::{Span, position};
+use holdfast_model::{Revision, Span, position};
 use holdfast_runtime::stall_point;
 use holdfast_wire::v1::ErrorCode;
 
-use super::KvService;
-use crate::merge::read_interval;
+use super::{CONTENTION_VERSION, TxnService};
+use crate::merge::{digest_interval, read_interval};
 use crate::query::{Query, QueryResult, ReadSpec, UnchangedQuery};
 use crate::router::fan_out;
 use crate::topology::{Locator, RangeSpan};
-use crate::types::{ApiError, ApiResponse, CallContext, Header, HistoryPoint};
+use crate::types::{ApiError, CallContext, Header, HistoryPoint, TxnEvent};
 
 /// Maximum number of attempts.
 const ATTEMPTS_MAX: usize = 3;
@@ -38,13 +42,20 @@ const ATTEMPTS_MAX: usize = 3;
 /// The keys that the compares and both branches of a transaction read.
 struct ReadSet<'a> {
     keyspace: &'a str,
-    keys: kv::KeySet,
+    keys: Vec<Bytes>,
+    /// Each interval, with a position of the only range in which it is read; `None` = all ranges.
+    intervals: Vec<((Bytes, Bytes), Option<u64>)>,
     /// The position of the first key on the hash ring.
     home: u64,
     /// Whether a key interval is read in all ranges, or only in the home. It does not apply to an
     /// interval within one `{tag}`, which one range has.
     reads_all_ranges: bool,
+    /// Whether the request has already passed the keyspace's rate limit.
+    passed_rate_limit: bool,
 }
+
+/// The result of an atomic read, with the header of its home.
+pub(crate) type AtomicRead = (Header, kv::TxnOutcome);
 
 /// The result of both rounds: entries that all existed at the same moment.
 #[derive(Default)]
@@ -55,7 +66,7 @@ struct ConsistentView {
     entries: BTreeMap<Bytes, kv::Entry>,
 }
 
-impl KvService {
+impl TxnService {
     /// Runs `txn`, which has passed the checks of permissions and limits. Returns `None` if it has
     /// to run as an ordinary transaction.
     pub(crate) async fn read_atomically(
@@ -63,14 +74,75 @@ impl KvService {
         call: &CallContext,
         keyspace: &str,
         txn: &Txn,
-    ) -> Result<Option<ApiResponse<kv::Outcome>>, ApiError> {
-        // The client can request all ranges. In a keyspace that may split, that is always the case.
-        let reads_all_ranges = txn.covers_all() || self.topology.may_split(keyspace);
-        let Some(reads) = ReadSet::of(keyspace, txn, reads_all_ranges) else { return Ok(None) };
+        home: u64,
+    ) -> Result<Option<AtomicRead>, ApiError> {
+        let Some(reads) = self.read_set(keyspace, txn, home) else { return Ok(None) };
+        self.read_eventually(call, reads, txn).await
+    }
+
+    /// Does the same for the coordinator of a larger transaction, which has applied the rate limit.
+    pub(super) async fn read_for_home(
+        &self,
+        call: &CallContext,
+        keyspace: &str,
+        txn: &Txn,
+        home: u64,
+    ) -> Result<Option<AtomicRead>, ApiError> {
+        let Some(reads) = self.read_set(keyspace, txn, home) else { return Ok(None) };
+        self.read_eventually(call, ReadSet { passed_rate_limit: true, ..reads }, txn).await
+    }
+
+    /// Runs round 2: returns whether all `reads` of round 1 are still current.
+    pub(crate) async fn confirm(
+        &self,
+        call: &CallContext,
+        keyspace: &str,
+        mut reads: Vec<(RangeSpan, UnchangedQuery)>,
+    ) -> Result<bool, ApiError> {
+        // Seeded bug, enabled only by tests: the second round checks only one range.
+        if defect!(READ_CHECKS_ONE_RANGE) {
+            reads.truncate(1);
+        }
+        let spec =
+            &ReadSpec { passed_rate_limit: true, is_multi_range: true, ..ReadSpec::default() };
+        let ask = |(range_span, query)| async move {
+            // A simulation may pause the task here. In production, `stall_point` does nothing.
+            stall_point("transaction reads").await;
+            let query = Query::Unchanged(Box::new(query));
+            self.router
+                .read_for_scan(call, Locator::RangeSpan { keyspace, range_span }, spec, &query)
+                .await
+        };
+        let requests: Vec<_> = reads.into_iter().map(ask).collect();
+        let mut is_confirmed = true;
+        for response in fan_out(requests).await {
+            is_confirmed &= match response {
+                Ok(served) => served.reply == QueryResult::Unchanged(true),
+                Err(error) if error.is_split() => false,
+                Err(error) => return Err(error),
+            };
+        }
+        if is_confirmed {
+            // `sometimes!` records for tests that this case was reached.
+            sometimes!(SNAPSHOT_READ_CONFIRMED);
+        } else {
+            self.observer.transaction(TxnEvent::SnapshotRetried);
+        }
+        Ok(is_confirmed)
+    }
+
+    async fn read_eventually(
+        &self,
+        call: &CallContext,
+        mut reads: ReadSet<'_>,
+        txn: &Txn,
+    ) -> Result<Option<AtomicRead>, ApiError> {
         // Forwarding is allowed even if the client forbade it: the other ranges may be on any node.
         let call = &CallContext { direct: false, ..call.clone() };
-        for attempt in 0..ATTEMPTS_MAX {
-            let result = match self.read_consistent_view(call, &reads, attempt > 0).await {
+        for _ in 0..ATTEMPTS_MAX {
+            let view = self.read_consistent_view(call, &reads).await;
+            reads.passed_rate_limit = true;
+            let result = match view {
                 Ok(Some(moment)) => self.run_at(call, &reads, txn, &moment).await,
                 Ok(None) => continue,
                 Err(error) => Err(error),
@@ -85,34 +157,45 @@ impl KvService {
         Ok(None)
     }
 
-    /// Runs both rounds. Returns `None` if the second one finds a change. With `passed_rate_limit`,
-    /// the request has already passed the keyspace's rate limit.
+    /// Runs both rounds. Returns `None` if the second one finds a change.
     async fn read_consistent_view(
         &self,
         call: &CallContext,
         reads: &ReadSet<'_>,
-        passed_rate_limit: bool,
     ) -> Result<Option<ConsistentView>, ApiError> {
         let keyspace = reads.keyspace;
+        let by_range = self.keys_by_range(reads)?;
+        // Earlier releases cannot wait for the claims on an interval without reading it.
+        let is_one_round = by_range.len() == 1
+            && (reads.intervals.is_empty()
+                || self.topology.local.common_version() >= CONTENTION_VERSION);
         // The reads of all ranges share the size budget in `spec`. With `is_multi_range`, a read
         // waits for the transactions that hold locks on its keys when it begins, but not for later
         // ones.
-        let spec = &ReadSpec { is_multi_range: true, ..ReadSpec::default() };
+        let spec = &ReadSpec { is_multi_range: !is_one_round, ..ReadSpec::default() };
         let read = |(range_span, keys): (RangeSpan, kv::KeySet)| async move {
             // A simulation may pause the task here. In production, `stall_point` does nothing.
             stall_point("transaction reads").await;
+            let locator = Locator::RangeSpan { keyspace, range_span };
             // Only the read of the home can be rejected by the rate limit.
-            let passed_rate_limit = passed_rate_limit || !range_span.span.contains(reads.home);
-            let spec = ReadSpec { passed_rate_limit, ..spec.clone() };
+            let passed_rate_limit =
+                reads.passed_rate_limit || !range_span.span.contains(reads.home);
+            let mut spec = ReadSpec { passed_rate_limit, ..spec.clone() };
+            if is_one_round && !keys.intervals.is_empty() {
+                // Only the point of this query is needed, at which none of the keys is claimed.
+                let since = HistoryPoint { revision: Revision(u64::MAX), clock_ms: 0 };
+                let query = Query::Unchanged(UnchangedQuery { since, keys: keys.clone() }.into());
+                spec.at = Some(self.router.read(call, locator, &spec, &query).await?.point());
+                spec.passed_rate_limit = true;
+            }
             let query = Query::GetMany(keys.keys.clone());
-            let served =
-                self.router.read(call, Locator::RangeSpan { keyspace, range_span }, &spec, &query);
-            (range_span, keys, served.await)
+            let served = self.router.read(call, locator, &spec, &query).await?;
+            Ok::<_, ApiError>((range_span, keys, served))
         };
-        let requests: Vec<_> = self.keys_by_range(reads)?.into_iter().map(read).collect();
+        let requests: Vec<_> = by_range.into_iter().map(read).collect();
         let (mut moment, mut checks) = (ConsistentView::default(), Vec::new());
-        for (range_span, keys, served) in fan_out(requests).await {
-            let served = served?;
+        for response in fan_out(requests).await {
+            let (range_span, keys, served) = response?;
             checks.push((range_span, UnchangedQuery { since: served.point(), keys }));
             moment.ranges.push((range_span, served.header));
             let QueryResult::GetMany(found) = served.reply else {
@@ -120,8 +203,37 @@ impl KvService {
             };
             moment.entries.extend(found.into_iter().flatten().map(|one| (one.key.clone(), one)));
         }
-        // Round 2.
-        Ok(self.confirm(call, keyspace, checks).await?.then_some(moment))
+        Ok((is_one_round || self.confirm(call, keyspace, checks).await?).then_some(moment))
+    }
+
+    /// Returns `None` unless `txn` is flat, has no guard, and only reads.
+    fn read_set<'a>(&self, keyspace: &'a str, txn: &Txn, home: u64) -> Option<ReadSet<'a>> {
+        // The client can request all ranges. In a keyspace that may split, that is always the case.
+        let reads_all_ranges = txn.covers_all() || self.topology.may_split(keyspace);
+        let (keys, intervals, passed_rate_limit) = (Vec::new(), Vec::new(), false);
+        let mut reads =
+            ReadSet { keyspace, keys, intervals, home, reads_all_ranges, passed_rate_limit };
+        for compare @ Compare { key, end, .. } in &txn.compares {
+            if compare.digest().is_some() {
+                reads.intervals.push(((key.clone(), end.clone()), tag_position(key, end)));
+            } else {
+                let is_of_key = !compare.is_of_interval() && compare.grant().is_none();
+                reads.keys.push(is_of_key.then(|| key.clone())?);
+            }
+        }
+        for step in txn.success.iter().chain(&txn.failure) {
+            match step.operation.as_ref()? {
+                TxnOperation::Get(get) => reads.keys.push(get.key.clone()),
+                TxnOperation::Range(RangeRead { start, end, .. }) => {
+                    let only = reads.position_of(start, end);
+                    reads.intervals.push(((start.clone(), end.clone()), only));
+                }
+                _ => return None,
+            }
+        }
+        reads.keys.sort_unstable();
+        reads.keys.dedup();
+        Some(reads)
     }
 
     /// Divides the keys by range, in ring order.
@@ -130,11 +242,13 @@ impl KvService {
         let index_of =
             |at: u64| range_spans.partition_point(|range_span| range_span.span.start <= at) - 1;
         let mut keys_by_range: BTreeMap<usize, kv::KeySet> = BTreeMap::new();
-        for key in &reads.keys.keys {
+        // The response has the header of the home, even if the home has only a guard.
+        keys_by_range.entry(index_of(reads.home)).or_default();
+        for key in &reads.keys {
             keys_by_range.entry(index_of(position(key))).or_default().keys.push(key.clone());
         }
-        for interval @ (start, end) in &reads.keys.intervals {
-            let only = reads.position_of(start, end).map(index_of);
+        for (interval, only) in &reads.intervals {
+            let only = only.map(index_of);
             for index in only.map_or(0..range_spans.len(), |only| only..only + 1) {
                 keys_by_range.entry(index).or_default().intervals.push(interval.clone());
             }
@@ -149,11 +263,22 @@ impl KvService {
         reads: &ReadSet<'_>,
         txn: &Txn,
         moment: &ConsistentView,
-    ) -> Result<Option<ApiResponse<kv::Outcome>>, ApiError> {
+    ) -> Result<Option<AtomicRead>, ApiError> {
         let home =
             moment.ranges.iter().find(|(range_span, _)| range_span.span.contains(reads.home));
         let Some(&(home, header)) = home else { return Ok(None) };
-        let succeeded = txn.compares.iter().all(|one| one.holds(moment.entries.get(&one.key)));
+        let mut of_keys = txn.compares.iter().filter(|one| one.digest().is_none());
+        let mut succeeded = of_keys.all(|one| one.holds(moment.entries.get(&one.key)));
+        for compare @ Compare { key, end, .. } in &txn.compares {
+            if let Some(expected) = compare.digest().filter(|_| succeeded) {
+                let points = moment.points_at(tag_position(key, end));
+                let interval = Interval { start: key.clone(), end: end.clone() };
+                let (router, keys_max) = (&self.router, expected.count + 1);
+                let found =
+                    digest_interval(router, call, home.keyspace, &points, interval, keys_max);
+                succeeded = found.await? == expected;
+            }
+        }
         let (mut results, mut bytes) = (Vec::new(), 0);
         for TxnStep { operation } in txn.branch(succeeded) {
             results.push(match operation {
@@ -196,31 +321,11 @@ impl KvService {
                 ..kv::CrossRangeDetails::default()
             })),
         };
-        Ok(Some(ApiResponse { header, value: kv::Outcome::Txn(outcome) }))
+        Ok(Some((header, outcome)))
     }
 }
 
-impl<'a> ReadSet<'a> {
-    /// Returns `None` unless `txn` only compares single keys and reads.
-    fn of(keyspace: &'a str, txn: &Txn, reads_all_ranges: bool) -> Option<Self> {
-        let (mut keys, mut intervals) = (Vec::new(), Vec::new());
-        for compare in &txn.compares {
-            let is_of_key = compare.end.is_empty() && compare.grant().is_none();
-            keys.push(is_of_key.then(|| compare.key.clone())?);
-        }
-        for step in txn.success.iter().chain(&txn.failure) {
-            match step.operation.as_ref()? {
-                TxnOperation::Get(get) => keys.push(get.key.clone()),
-                TxnOperation::Range(read) => intervals.push((read.start.clone(), read.end.clone())),
-                _ => return None,
-            }
-        }
-        let home = position(keys.first().or(intervals.first().map(|(start, _)| start))?);
-        keys.sort_unstable();
-        keys.dedup();
-        Some(Self { keyspace, keys: kv::KeySet { keys, intervals }, home, reads_all_ranges })
-    }
-
+impl ReadSet<'_> {
     /// Returns a position of the only range in which an interval is read; `None` = all ranges.
     fn position_of(&self, start: &[u8], end: &[u8]) -> Option<u64> {
         tag_position(start, end).or((!self.reads_all_ranges).then_some(self.home))

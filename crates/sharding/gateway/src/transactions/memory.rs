@@ -1,0 +1,74 @@
+//! What the coordinators of a node remember between requests. Safety depends on none of it.
+//!
+//! An *attempt* is one run of two-phase commit for a request. Its *age* is the wall time of the
+//! request's first attempt, and the older attempt wins a conflict.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use holdfast_env::lock::Mutex;
+use holdfast_model::{ClientId, RangeId};
+
+use crate::types::SessionTag;
+
+/// Maximum number of ages that are kept for retries.
+const AGES_MAX: usize = 1_024;
+/// Maximum number of ranges that are remembered as unavailable.
+const UNAVAILABLE_MAX: usize = 16_384;
+
+/// The locks are needed because every thread coordinates requests.
+#[derive(Default)]
+pub(crate) struct CoordinatorMemory {
+    /// The client, sequence number and age of the latest requests that ended without a decision.
+    ages: Mutex<VecDeque<(ClientId, u64, u64)>>,
+    /// The ranges that have failed to vote or decide, and have not been probed successfully since.
+    unavailable: Mutex<BTreeSet<RangeId>>,
+}
+
+/// Keeps the age of a request for its retry, unless it is [decided](Undecided::decided) first.
+pub(super) struct Undecided<'a> {
+    pub memory: &'a CoordinatorMemory,
+    pub session: Option<SessionTag>,
+    pub age_ms: u64,
+}
+
+impl CoordinatorMemory {
+    /// Returns the age of an earlier copy of a request. SDKs send it again after a second, and it
+    /// could starve if that made it the youngest.
+    pub(super) fn age_of(&self, session: Option<SessionTag>) -> Option<u64> {
+        let SessionTag { client, seq, .. } = session?;
+        let ages = self.ages.lock();
+        ages.iter().find(|kept| (kept.0, kept.1) == (client, seq)).map(|kept| kept.2)
+    }
+
+    pub(super) fn is_unavailable(&self, range: RangeId) -> bool {
+        self.unavailable.lock().contains(&range)
+    }
+
+    pub(super) fn note_unavailable(&self, range: RangeId) {
+        let mut unavailable = self.unavailable.lock();
+        if unavailable.len() == UNAVAILABLE_MAX {
+            unavailable.pop_first();
+        }
+        unavailable.insert(range);
+    }
+
+    pub(super) fn note_available(&self, range: RangeId) {
+        self.unavailable.lock().remove(&range);
+    }
+}
+
+impl Undecided<'_> {
+    pub(super) fn decided(mut self) {
+        self.session = None;
+    }
+}
+
+impl Drop for Undecided<'_> {
+    fn drop(&mut self) {
+        if let Some(SessionTag { client, seq, .. }) = self.session {
+            let mut ages = self.memory.ages.lock();
+            ages.truncate(AGES_MAX - 1);
+            ages.push_front((client, seq, self.age_ms));
+        }
+    }
+}
