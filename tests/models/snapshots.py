@@ -1,16 +1,15 @@
 #!/usr/bin/env -S python3 -B
 """An exhaustive model of a snapshot of busy keys, which is a transaction that only reads.
 
-It claims its interval in every part, exclusively if a key there has a TTL. Its points are the state
-of the home at Decide, and of each part at Finish. Each range has a key that is written once, and
-may have one that expires. A claim delays the end of a lease like a write, so that is left out.
+It claims its interval in every part. If a key there has a TTL, the claim is exclusive, and keeps the
+key from expiring. Its points are the votes, and the state of the home at Decide. Each range has a
+key that is written once, and may have one that expires. A claim delays the end of a lease like a
+write, so that is left out.
 
-An expiry has no response, so it may take effect at any moment until a client has seen it. The
-snapshot may take effect at any moment of its request. The model keeps all orders that explain what
-the clients have seen. The history is strictly serializable as long as one remains.
-
-That lets an expiry take effect before its TTL has passed. If clients rely on the TTL as well, the
-parts must *preserve* their keys, like those of other transactions, and the votes give the points.
+An expiry has no response, so it may take effect at any moment from the end of its TTL until a
+client has seen it. The snapshot may take effect at any moment of its request. The model keeps all
+orders that explain what the clients have seen. The history is strictly serializable as long as one
+remains.
 
     snapshots.py             checks the protocol, then every defect
     snapshots.py DEFECT...   prints a shortest schedule that each defect breaks
@@ -31,8 +30,6 @@ View = tuple[bool, bool]  # of a range: whether it has the write, and the expiry
 
 class Scene(NamedTuple):
     expiring: tuple[int, ...]  # the ranges that have a key with a TTL
-    relies_on_ttl: bool = False
-    preserves: bool = False
 
 
 class Order(NamedTuple):
@@ -74,8 +71,6 @@ class Snapshot(Model[World]):
     def __init__(self, defect: str, scene: Scene) -> None:
         super().__init__(defect)
         self.scene = scene
-        self.preserves = scene.preserves and defect != "TTL_NOT_PRESERVED"
-        self.votes_are_points = self.preserves or defect == "POINTS_AT_PREPARE"
 
     def start(self) -> World:
         return self.with_all_orders(World())
@@ -87,11 +82,10 @@ class Snapshot(Model[World]):
 
     def with_all_orders(self, s: World) -> World:
         """Adds the orders in which expiries or the snapshot take effect now."""
-        due = s.expired if self.scene.relies_on_ttl else self.scene.expiring
         orders, pending = set(s.orders), list(s.orders)
         while pending:
             order = pending.pop()
-            later = {order._replace(expired=order.expired | {r}) for r in due}
+            later = {order._replace(expired=order.expired | {r}) for r in s.expired}
             if s.phase in ("preparing", "decided") and not order.snapshot:
                 views = tuple((r in s.written, r in order.expired) for r in RANGES)
                 later.add(order._replace(snapshot=views))
@@ -114,7 +108,7 @@ class Snapshot(Model[World]):
                 continue
             if r not in s.exclusive:
                 yield f"a read finds the key with the TTL in range {r}", seen
-            if not (self.preserves and r in s.claimed):
+            if r not in s.claimed or self.defect == "TTL_NOT_PRESERVED":
                 yield f"the TTL in range {r} passes", s._replace(expired=s.expired | {r})
 
     def coordinate(self, s: World) -> Iterator[tuple[str, World]]:
@@ -136,22 +130,14 @@ class Snapshot(Model[World]):
                 yield from self.finish(s, r)
 
     def prepare(self, s: World, r: int) -> World:
-        has_ttl = r in self.scene.expiring and r not in s.expired
-        if has_ttl and self.defect != "TTL_CLAIM_SHARED":
+        if r in self.scene.expiring and r not in s.expired:
             s = s._replace(exclusive=s.exclusive | {r})
-        s = s._replace(claimed=s.claimed | {r})
-        return with_point(s, r) if self.votes_are_points else s
+        return with_point(s._replace(claimed=s.claimed | {r}), r)
 
     def finish(self, s: World, r: int) -> Iterator[tuple[str, World]]:
         if r in s.claimed:
             yield f"range {r} asks the home, and finishes by itself", released(s, r)
-        confirmed = released(s, r)._replace(confirmed=s.confirmed | {r})
-        if self.votes_are_points:
-            yield f"range {r} applies Finish", confirmed
-        elif r in s.claimed or self.defect == "POINT_OF_REPEATED_FINISH":
-            yield f"range {r} applies Finish", with_point(confirmed, r)
-        else:
-            yield f"Finish finds no part in range {r}, so the attempt fails", World(phase="over")
+        yield f"range {r} applies Finish", released(s, r)._replace(confirmed=s.confirmed | {r})
 
     def violation(self, s: World) -> str:
         return "" if s.orders else "the snapshot shows a state that never existed"
@@ -165,16 +151,11 @@ SCENES = {
     "TTL in a part": Scene((1,)),
     "TTL in both parts": Scene(PARTS),
     "TTL in home and part": Scene((HOME, 1)),
-    "preserved": Scene((HOME, 1), relies_on_ttl=True, preserves=True),
-    "preserved in both parts": Scene(PARTS, relies_on_ttl=True, preserves=True),
 }
 
 DEFECTS = {
     "INTERVAL_UNCLAIMED": "no TTL",
-    "POINT_OF_REPEATED_FINISH": "no TTL",
-    "POINTS_AT_PREPARE": "TTL in a part",
-    "TTL_CLAIM_SHARED": "TTL in a part",
-    "TTL_NOT_PRESERVED": "preserved",
+    "TTL_NOT_PRESERVED": "TTL in a part",
 }
 
 

@@ -46,6 +46,10 @@ pub(super) struct Fields {
     pub value: Value,
     pub succeeded: bool,
     pub results: Vec<Fields>,
+    /// The keys and values that a scan in `transact` has seen.
+    pub pairs: Vec<(String, String)>,
+    /// The number of times that the function of `update` or `transact` has run.
+    pub runs: usize,
 }
 
 /// A leader, or the holder of a permit.

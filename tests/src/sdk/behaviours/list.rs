@@ -7,7 +7,7 @@ use super::case::Case;
 use super::scene::Scene;
 use super::{
     cancellation, coordination, credentials, failover, guards, lifecycle, replacement, retries,
-    watches, writes,
+    transactions, watches, writes,
 };
 
 pub(super) type Check = for<'a> fn(&'a Case<'a>) -> LocalBoxFuture<'a, Result<()>>;
@@ -35,6 +35,11 @@ pub(super) const LIST: &[Behaviour] = list![
         writes::keep_expiry_keeps_a_ttl_or_lease,
         writes::keep_expiry_requires_the_key_and_no_other_expiry,
         writes::update_loses_nothing_under_contention,
+        transactions::callers_of_one_client_take_turns,
+        transactions::scan_in_a_transaction_sees_no_phantom,
+        transactions::follower_sees_only_whole_replacements,
+        transactions::initial_ttl_applies_only_on_creation,
+        transactions::lease_takes_keys_of_any_range_with_it,
         guards::guarded_writes_are_applied_until_the_release,
         guards::guard_leaves_conditions_and_branches_as_they_are,
         guards::guard_of_another_sdk_is_accepted,

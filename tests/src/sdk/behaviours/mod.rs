@@ -22,6 +22,7 @@ mod program;
 mod replacement;
 mod retries;
 mod scene;
+mod transactions;
 mod watches;
 mod writes;
 
