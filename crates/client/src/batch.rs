@@ -26,7 +26,8 @@ use crate::error::{Error, error_of_info};
 use crate::items::{Unwritten, item_of, position_of};
 use crate::map::Range;
 use crate::method;
-use crate::operation::{Operation, check_expiry};
+use crate::older_servers;
+use crate::operation::{Operation, check_expiry, requires_version_7};
 use crate::options::{awaitable, with_deadline, with_read_options};
 use crate::read::{linearize_if_too_many_points, prefer};
 use crate::transport::{Connection, Failure};
@@ -71,7 +72,7 @@ impl Client {
     /// # }
     /// ```
     pub fn batch(&self) -> Batch {
-        Batch { client: self.clone(), items: Vec::new() }
+        Batch { client: self.clone(), items: Vec::new(), failure: None, requires_version_7: false }
     }
 }
 
@@ -323,6 +324,9 @@ pub(crate) fn refusal(status: Option<&v1::ItemStatus>) -> Option<v1::ErrorInfo> 
 pub struct Batch {
     client: Client,
     items: Vec<v1::BatchWriteItem>,
+    /// The error of the first item with invalid options.
+    failure: Option<Error>,
+    requires_version_7: bool,
 }
 
 /// The result of one item of a batch.
@@ -378,15 +382,13 @@ impl Batch {
     }
 
     /// Adds a put, delete or increment.
-    pub fn push(mut self, operation: Operation) -> Self {
-        self.items.push(item_of(operation, None));
-        self
+    pub fn push(self, operation: Operation) -> Self {
+        self.add(operation, None)
     }
 
     /// Adds a put or delete that is applied only if `condition` holds.
-    pub fn push_if(mut self, condition: Condition, operation: Operation) -> Self {
-        self.items.push(item_of(operation, Some(condition.into())));
-        self
+    pub fn push_if(self, condition: Condition, operation: Operation) -> Self {
+        self.add(operation, Some(condition.into()))
     }
 
     /// Returns the number of items.
@@ -412,12 +414,8 @@ impl Batch {
             let text = "a batch cannot contain reads or intervals; use batch_get or txn";
             return Err(Error::Invalid(text.to_owned()));
         }
-        for item in &self.items {
-            if let Some(v1::batch_write_item::Operation::Put(put)) = &item.operation {
-                check_expiry(put.keep_expiry, put.ttl_ms, put.lease_id)?;
-            }
-        }
-        let Self { client, items } = self;
+        let Self { client, items, failure, requires_version_7 } = self;
+        failure.map_or(Ok(()), Err)?;
         let count = items.len();
         let limit = client.limit();
         let key_hash = |index: usize| items.get(index).map_or(0, position_of);
@@ -428,7 +426,18 @@ impl Batch {
         let mut unwritten = |chunk| Unwritten::new(chunk, &mut items);
         let requests: Vec<_> =
             requests.into_iter().map(|request| request.map(&mut unwritten)).collect();
-        Ok(send_all(count, requests, |request| client.write_items(request, limit)).await)
+        let results = send_all(count, requests, |request| client.write_items(request, limit)).await;
+        if !requires_version_7 {
+            return Ok(results);
+        }
+        Ok(results.into_iter().map(|result| result.map_err(older_servers::explain)).collect())
+    }
+
+    fn add(mut self, operation: Operation, condition: Option<v1::Condition>) -> Self {
+        self.failure = self.failure.or_else(|| check_expiry(&operation.0).err());
+        self.requires_version_7 |= requires_version_7(&operation.0);
+        self.items.push(item_of(operation, condition));
+        self
     }
 }
 

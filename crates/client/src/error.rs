@@ -15,6 +15,10 @@ use crate::transport::{Connection, Failure};
 pub(crate) const LOCK_HELD: &str = "another client held the lock";
 /// The same for a semaphore or an election.
 pub(crate) const SLOTS_HELD: &str = "other clients held all slots";
+/// The `last` error of an update that timed out because of conflicts.
+pub(crate) const KEY_CHANGED: &str = "the key was changed concurrently";
+/// The same for a transaction.
+pub(crate) const READS_CHANGED: &str = "a key that the transaction read was changed concurrently";
 
 /// The reason why a request failed.
 ///
@@ -72,7 +76,7 @@ pub enum Error {
         newest: Revision,
     },
     /// The lease does not exist. It may have expired or been revoked. If the message asks for a
-    /// `{tag}`, the lease exists but the key cannot be attached to it.
+    /// `{tag}`, the lease exists, but attaching this key to it requires cluster version 7.
     #[error("{}{}", if .0.ends_with("{tag}") { "" } else { "no such lease: " }, .0)]
     LeaseNotFound(String),
     /// The lock is not held with this fencing token, or the grant that a write requires (its
@@ -176,6 +180,14 @@ impl Error {
     /// Returns whether a write may have been applied despite the error.
     pub fn is_unknown(&self) -> bool {
         matches!(self, Self::Unknown(_))
+    }
+
+    /// Returns whether [`update`](crate::Client::update) or [`transact`](crate::Client::transact)
+    /// gave up because other calls kept changing its keys. Nothing was written.
+    ///
+    /// Such an error is an [`Error::Deadline`], but does not indicate an outage.
+    pub fn is_contention(&self) -> bool {
+        matches!(self, Self::Deadline { last, .. } if last == KEY_CHANGED || last == READS_CHANGED)
     }
 
     /// Returns whether a wait for a lock, permit or leadership timed out because others held it.

@@ -26,8 +26,8 @@ impl Client {
     /// ten years.
     ///
     /// Keys that are attached to a lease are deleted when it expires. `key` determines the range
-    /// (shard) of the lease. You can attach keys with the same `{tag}` (the part in braces), or any
-    /// key if the keyspace has only one range and never splits.
+    /// (shard) of the lease. You can attach any key, and those with the same `{tag}` (the part in
+    /// braces) are the fastest. Before cluster version 7, you can attach only those.
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {

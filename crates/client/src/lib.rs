@@ -77,12 +77,15 @@ mod call;
 mod chunks;
 mod client;
 mod cluster;
+mod contention;
 mod counter;
 mod detour;
+mod digest;
 mod election;
 mod endpoint;
 mod environment;
 mod error;
+mod expiry;
 mod fair_queue;
 mod follow;
 mod guard;
@@ -93,6 +96,7 @@ mod lock;
 mod map;
 mod method;
 mod mutate;
+mod older_servers;
 mod operation;
 mod options;
 mod prefix;
@@ -125,6 +129,7 @@ pub use cluster::{
 pub use cluster::{LeaderPreferences, LeaderTransfer, PreferenceChanges};
 pub use cluster::{Move, Moves, NodeStanding, Split, SplitChanges};
 pub use counter::{COUNTER_SHARDS_MAX, Counter};
+pub use digest::Digest;
 pub use election::{Election, Leader, Leaders, Leadership};
 pub use endpoint::{parse_endpoint, wants_encryption};
 pub use environment::Environment;
@@ -132,7 +137,7 @@ pub use environment::Environment;
 #[doc(hidden)]
 pub use environment::Environment as Doors;
 pub use error::Error;
-pub use follow::Follow;
+pub use follow::{Follow, FollowStatus, Outdated};
 pub use guard::Guard;
 pub use holdfast_model::{
     ClusterId, ClusterMap, History, KeyspaceDescriptor, KeyspaceKind, KeyspaceLimits, LeaseId,

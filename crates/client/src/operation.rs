@@ -10,11 +10,10 @@ use bytes::Bytes;
 use holdfast_model::{LeaseId, Revision, millis, prefix_end};
 use holdfast_wire::v1;
 
+use crate::digest::Digest;
 use crate::error::Error;
-
-/// The TTL that is sent with a put that keeps the key's expiry. Older servers, which would ignore
-/// the flag `keep_expiry`, reject this TTL.
-pub(crate) const KEPT_TTL_MS: Option<u64> = Some(0);
+use crate::expiry::{KEPT_TTL_MS, check_increment, check_put, nonzero_millis};
+use crate::types::Entry;
 
 /// One operation of a transaction or a batch.
 #[derive(Clone, Debug, PartialEq)]
@@ -38,6 +37,14 @@ impl Operation {
     pub fn increment(key: impl Into<Bytes>, delta: i64) -> Self {
         let increment = v1::TxnIncrement { key: key.into(), delta };
         Self(v1::txn_operation::Operation::Increment(increment))
+    }
+
+    /// Like [`Operation::increment`], and makes the key expire after `ttl`. Requires cluster
+    /// version 7.
+    pub fn increment_with_ttl(key: impl Into<Bytes>, delta: i64, ttl: Duration) -> Self {
+        let (key, ttl_ms) = (key.into(), nonzero_millis(ttl));
+        let increment = v1::TxnExpiringIncrement { key, delta, ttl_ms, initial_ttl_ms: 0 };
+        Self(v1::txn_operation::Operation::ExpiringIncrement(increment))
     }
 
     /// Reads `key`. Allowed only in transactions.
@@ -76,7 +83,8 @@ impl Operation {
     /// `end` means no upper bound.
     ///
     /// Allowed only in transactions. With more than 100,000 keys, the transaction fails with
-    /// [`Error::Invalid`].
+    /// [`Error::Invalid`]. From cluster version 7, later steps can put keys of the interval, so a
+    /// transaction can replace its contents.
     pub fn delete_range(start: impl Into<Bytes>, end: impl Into<Bytes>) -> Self {
         let delete = v1::TxnDeleteRange { start: start.into(), end: end.into() };
         Self(v1::txn_operation::Operation::DeleteRange(delete))
@@ -89,13 +97,37 @@ impl Operation {
         Self::delete_range(prefix, end)
     }
 
-    /// Makes the key of a put expire after `ttl`. Has no effect on other operations.
+    /// Makes the key of a put expire after `ttl`. Has no effect on other operations; for an
+    /// increment, use [`Operation::increment_with_ttl`].
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         if let v1::txn_operation::Operation::Put(put) = &mut self.0 {
             put.ttl_ms = Some(millis(ttl));
         }
         self
+    }
+
+    /// Makes the key of a put or increment expire after `ttl` if the operation creates it. An
+    /// existing key keeps its TTL or lease. Has no effect on other operations.
+    ///
+    /// Cannot be combined with another option for the expiry, and requires cluster version 7.
+    #[must_use]
+    pub fn initial_ttl(self, ttl: Duration) -> Self {
+        use v1::txn_operation::Operation as Kind;
+        let initial_ttl_ms = nonzero_millis(ttl);
+        Self(match self.0 {
+            Kind::Put(put) => {
+                Kind::Put(v1::TxnPut { ttl_ms: put.ttl_ms.or(KEPT_TTL_MS), initial_ttl_ms, ..put })
+            }
+            Kind::Increment(v1::TxnIncrement { key, delta }) => {
+                let increment = v1::TxnExpiringIncrement { key, delta, ttl_ms: 0, initial_ttl_ms };
+                Kind::ExpiringIncrement(increment)
+            }
+            Kind::ExpiringIncrement(increment) => {
+                Kind::ExpiringIncrement(v1::TxnExpiringIncrement { initial_ttl_ms, ..increment })
+            }
+            other => other,
+        })
     }
 
     /// Attaches the key of a put to a lease. Has no effect on other operations.
@@ -133,13 +165,21 @@ impl Operation {
     }
 }
 
-/// Rejects a put that keeps the expiry and sets one too. Earlier servers would just set it.
-pub(crate) fn check_expiry(keeps: bool, ttl_ms: Option<u64>, lease_id: u64) -> Result<(), Error> {
-    if keeps && (ttl_ms != KEPT_TTL_MS || lease_id != 0) {
-        let text = "a put that keeps the expiry cannot have a TTL or a lease; remove one of them";
-        return Err(Error::Invalid(text.to_owned()));
+/// Rejects an operation whose options for the expiry are invalid.
+pub(crate) fn check_expiry(operation: &v1::txn_operation::Operation) -> Result<(), Error> {
+    match operation {
+        v1::txn_operation::Operation::Put(put) => check_put(put),
+        v1::txn_operation::Operation::ExpiringIncrement(increment) => check_increment(increment),
+        _ => Ok(()),
     }
-    Ok(())
+}
+
+/// Returns whether an operation has an option that requires cluster version 7.
+pub(crate) fn requires_version_7(operation: &v1::txn_operation::Operation) -> bool {
+    match operation {
+        v1::txn_operation::Operation::Put(put) => put.initial_ttl_ms != 0,
+        other => matches!(other, v1::txn_operation::Operation::ExpiringIncrement(_)),
+    }
 }
 
 /// Returns the key of an operation; of an interval, its start.
@@ -220,6 +260,32 @@ impl Compare {
     /// Compares the id of the key's lease with `lease`.
     pub fn lease(key: impl Into<Bytes>, is: Relation, lease: LeaseId) -> Self {
         Self::new(key, is, v1::compare::Target::LeaseId(lease.0))
+    }
+
+    /// Requires that no key starts with `prefix`. See [`Compare::prefix_digest`].
+    pub fn prefix_empty(prefix: impl Into<Bytes>) -> Self {
+        Self::prefix_digest(prefix, Digest::default())
+    }
+
+    /// Requires that the keys that start with `prefix` are exactly `entries`, as a scan returned
+    /// them. See [`Compare::prefix_digest`].
+    pub fn prefix_unchanged<'a>(
+        prefix: impl Into<Bytes>,
+        entries: impl IntoIterator<Item = &'a Entry>,
+    ) -> Self {
+        Self::prefix_digest(prefix, Digest::of(entries))
+    }
+
+    /// Requires that the keys that start with `prefix`, in all ranges, have `digest`. It fails if
+    /// one was created, changed or deleted since they were read, or has expired.
+    ///
+    /// The digests of one transaction can count at most 100,000 keys together. Requires cluster
+    /// version 7.
+    pub fn prefix_digest(prefix: impl Into<Bytes>, digest: Digest) -> Self {
+        let prefix = prefix.into();
+        let digest = Some(v1::KeysDigest { count: digest.0.count, sum: digest.0.sum });
+        let interval = v1::CompareInterval { end: prefix_end(&prefix).into(), digest };
+        Self::new(prefix, Relation::Equal, v1::compare::Target::Interval(interval))
     }
 
     fn new(key: impl Into<Bytes>, is: Relation, target: v1::compare::Target) -> Self {

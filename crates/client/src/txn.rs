@@ -7,6 +7,7 @@
 
 use holdfast_model::{Revision, position};
 use holdfast_wire::v1;
+use holdfast_wire::v1::compare::Target as Compared;
 use holdfast_wire::v1::txn_operation::Operation as Step;
 
 use crate::call::{Kind, Plan, Prefer, Target};
@@ -15,7 +16,8 @@ use crate::error::Error;
 use crate::guard::Guard;
 use crate::method;
 use crate::mutate::Tagged;
-use crate::operation::{Compare, Operation, check_expiry, key_of};
+use crate::older_servers;
+use crate::operation::{Compare, Operation, check_expiry, key_of, requires_version_7};
 use crate::options::{awaitable, with_deadline, with_guard};
 use crate::types::{Entry, Origin, ReadPoint};
 
@@ -152,7 +154,14 @@ impl Txn {
 
     /// Runs the transaction exactly once. One without writes can be repeated, and uses no session,
     /// which a user who may only read cannot open.
-    pub(crate) async fn execute(mut self) -> Result<v1::TxnResponse, Error> {
+    pub(crate) async fn execute(self) -> Result<v1::TxnResponse, Error> {
+        let requires_version_7 = self.request.compares.iter().any(is_interval_compare)
+            || operations(&self.request).any(requires_version_7);
+        let response = self.call().await;
+        if requires_version_7 { response.map_err(older_servers::explain) } else { response }
+    }
+
+    async fn call(mut self) -> Result<v1::TxnResponse, Error> {
         let home = self.address()?;
         if self.request.success.iter().chain(&self.request.failure).any(is_write) {
             return self.client.mutate(&method::TXN, self.request, home, self.client.limit()).await;
@@ -174,11 +183,7 @@ impl Txn {
     /// Completes the request, and returns the position of its home range.
     fn address(&mut self) -> Result<u64, Error> {
         check_deadline(self.client.deadline)?;
-        for step in self.request.success.iter().chain(&self.request.failure) {
-            if let Some(Step::Put(put)) = &step.operation {
-                check_expiry(put.keep_expiry, put.ttl_ms, put.lease_id)?;
-            }
-        }
+        operations(&self.request).try_for_each(check_expiry)?;
         if let Some(guard) = self.guard.take() {
             self.request.compares.insert(0, guard.into_compare());
         }
@@ -198,9 +203,18 @@ impl Tagged for v1::TxnRequest {
 
     /// An interval can have many keys, in all ranges.
     fn is_slow(&self) -> bool {
-        let mut steps = self.success.iter().chain(&self.failure);
-        steps.any(|step| matches!(step.operation, Some(Step::DeleteRange(_) | Step::GetRange(_))))
+        self.compares.iter().any(is_interval_compare)
+            || operations(self).any(|step| matches!(step, Step::DeleteRange(_) | Step::GetRange(_)))
     }
+}
+
+/// Returns the operations of both branches.
+fn operations(request: &v1::TxnRequest) -> impl Iterator<Item = &Step> {
+    request.success.iter().chain(&request.failure).filter_map(|step| step.operation.as_ref())
+}
+
+fn is_interval_compare(compare: &v1::Compare) -> bool {
+    matches!(compare.target, Some(Compared::Interval(_)))
 }
 
 fn is_write(step: &v1::TxnOperation) -> bool {
@@ -225,17 +239,15 @@ fn answer_of(response: v1::TxnResponse) -> TxnAnswer {
 /// Returns the key by which nodes choose the home range of a transaction, which has its session.
 /// The start of an interval counts only if there is no single key.
 fn first_key(request: &v1::TxnRequest) -> Option<&bytes::Bytes> {
-    let compared = request.compares.first().map(|compare| match &compare.target {
-        Some(v1::compare::Target::Guard(guard)) => &guard.name,
-        _ => &compare.key,
+    let compared = request.compares.iter().map(|compare| match &compare.target {
+        Some(Compared::Guard(guard)) => (false, &guard.name),
+        _ => (is_interval_compare(compare), &compare.key),
     });
-    let steps = request.success.iter().chain(&request.failure);
-    let operations = steps.filter_map(|step| step.operation.as_ref());
-    let is_interval = |step: &&Step| match step {
-        Step::Get(get) => !get.range_end.is_empty(),
-        other => matches!(other, Step::DeleteRange(_) | Step::GetRange(_)),
-    };
-    compared.or_else(|| operations.min_by_key(is_interval).map(key_of))
+    let stepped = operations(request).map(|step| match step {
+        Step::Get(get) => (!get.range_end.is_empty(), &get.key),
+        other => (matches!(other, Step::DeleteRange(_) | Step::GetRange(_)), key_of(other)),
+    });
+    compared.chain(stepped).min_by_key(|(is_interval, _)| *is_interval).map(|(_, key)| key)
 }
 
 #[cfg(test)]
@@ -252,6 +264,8 @@ mod tests {
         let success = vec![get("a", "b"), delete, get("c", "d")];
         let mut request = v1::TxnRequest { success, ..v1::TxnRequest::default() };
         assert_eq!(first_key(&request).unwrap(), "a");
+        request.compares = vec![Compare::prefix_empty("p").0];
+        assert_eq!(first_key(&request).unwrap(), "p");
         request.failure = vec![get("k", ""), get("l", "")];
         assert_eq!(first_key(&request).unwrap(), "k");
     }

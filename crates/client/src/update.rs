@@ -1,16 +1,19 @@
 //! Updates of one key, which run a function again after a conflict.
 
 use std::fmt;
+use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_runtime::BoxFuture;
 
 use crate::client::{Client, check_deadline};
-use crate::error::Error;
+use crate::contention::Contender;
+use crate::error::{Error, KEY_CHANGED};
+use crate::expiry::check_ttl;
 use crate::guard::Guard;
 use crate::options::{with_deadline, with_guard};
-use crate::transact::BACKOFF;
 use crate::types::{Entry, ReadLevel};
+use crate::write::Put;
 
 impl Client {
     /// Atomically replaces the value of `key` with the result of `function`, and returns that.
@@ -19,6 +22,9 @@ impl Client {
     /// before the write, the function runs again, so it should have no other effects. The key keeps
     /// its TTL or lease, which requires cluster version 6 (the feature level that all nodes have
     /// enabled) if it has one.
+    ///
+    /// After a conflict, the calls of this client and its clones take turns for the key, in the
+    /// order of their arrival.
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
@@ -37,7 +43,7 @@ impl Client {
         mut function: impl FnMut(Option<Bytes>) -> Result<V, E> + Send + 'a,
     ) -> Update<'a, E> {
         let function = Box::new(move |old| function(old).map(Into::into));
-        Update { client: self.clone(), key: key.into(), guard: None, function }
+        Update { client: self.clone(), key: key.into(), guard: None, initial_ttl: None, function }
     }
 }
 
@@ -50,6 +56,7 @@ pub struct Update<'a, E> {
     key: Bytes,
     /// A grant of a lock that must still hold when the value is written.
     guard: Option<Guard>,
+    initial_ttl: Option<Duration>,
     function: Function<'a, E>,
 }
 
@@ -58,25 +65,33 @@ impl<E: From<Error>> Update<'_, E> {
     with_deadline!();
     with_guard!();
 
+    /// Makes the key expire after `ttl` if the update creates it. The TTL must be between 1 s and
+    /// ten years.
+    pub fn initial_ttl(mut self, ttl: Duration) -> Self {
+        self.initial_ttl = Some(ttl);
+        self
+    }
+
     /// Runs the update, and returns the value that it wrote.
     ///
     /// # Errors
     /// * [`Error::Unknown`] if the value may have been written; the function does not run again.
     ///   After any other error, nothing was written.
-    /// * [`Error::Deadline`] if conflicts last until the deadline. A run that has begun by then is
-    ///   completed, and each of its requests has the full time limit.
+    /// * [`Error::Deadline`] with [`Error::is_contention`] if conflicts last until the deadline. A
+    ///   run that has begun by then is completed, and each of its requests has the full time limit.
     /// * The error of the function.
     pub async fn send(self) -> Result<Bytes, E> {
-        let Self { client, key, guard, mut function } = self;
+        let Self { client, key, guard, initial_ttl, mut function } = self;
         check_deadline(client.deadline)?;
-        let limit = client.limit();
-        let mut backoff = BACKOFF;
+        initial_ttl.map(check_ttl).transpose()?;
+        let contender = Contender::new(&client, KEY_CHANGED);
+        contender.before_read(std::slice::from_ref(&key), true).await?;
         loop {
             let old = client.get(key.clone()).level(ReadLevel::Linearizable).await?;
             let new = function(old.as_ref().map(|entry| entry.value.clone()))?;
             let mut put = client.put(key.clone(), new.clone());
             put = match old {
-                None => put.if_absent(),
+                None => initial_ttl.into_iter().fold(put.if_absent(), Put::ttl),
                 // Earlier servers cannot keep an expiry, and there is none to keep.
                 Some(Entry { revision, lease: None, expires_at_ms: None, .. }) => {
                     put.if_revision(revision)
@@ -87,13 +102,11 @@ impl<E: From<Error>> Update<'_, E> {
                 put = put.guard(guard);
             }
             if put.await?.applied {
+                contender.after_success();
                 return Ok(new);
             }
             tracing::debug!("repeating an update after a conflict");
-            if !backoff.sleep_within(limit.deadline, &*client.inner.environment.entropy).await {
-                let last = "the key was changed concurrently".to_owned();
-                return Err(Error::Deadline { deadline: limit.total, last }.into());
-            }
+            contender.after_conflict(&key).await?;
         }
     }
 }

@@ -171,23 +171,8 @@ impl WatchBuilder {
                  changes; resume from the watch token of a scan"
             );
         }
-        let Self { client, mut create, progress, grouped } = self;
-        create.keyspace = client.wire_keyspace();
-        create.direct = client.inner.config.direct;
-        let limit = client.limit();
-        let router = StreamRouter::new(Prefer::Leader);
-        let mut watch = Watch {
-            client,
-            create,
-            progress,
-            grouped,
-            groups: Groups::default(),
-            opening: None,
-            messages: None,
-            parts: PartialRevision::default(),
-            router,
-            is_done: false,
-        };
+        let limit = self.client.limit();
+        let mut watch = self.unopened();
         let mut last = "no node responded".to_owned();
         while !limit.deadline.has_passed() {
             match limit.deadline.limit(watch.open(limit)).await {
@@ -200,6 +185,26 @@ impl WatchBuilder {
             }
         }
         Err(Error::Deadline { deadline: limit.total, last })
+    }
+
+    /// Returns a watch that opens its stream when it is first read, as if it resumed.
+    pub(crate) fn unopened(self) -> Watch {
+        let Self { client, mut create, progress, grouped } = self;
+        create.keyspace = client.wire_keyspace();
+        create.direct = client.inner.config.direct;
+        Watch {
+            client,
+            create,
+            progress,
+            grouped,
+            groups: Groups::default(),
+            opening: None,
+            messages: None,
+            parts: PartialRevision::default(),
+            router: StreamRouter::new(Prefer::Leader),
+            interruption: None,
+            is_done: false,
+        }
     }
 }
 
@@ -250,6 +255,8 @@ pub struct Watch {
     messages: Option<Messages>,
     parts: PartialRevision,
     router: StreamRouter,
+    /// The last error, while the watch has not resumed after it.
+    interruption: Option<Error>,
     is_done: bool,
 }
 
@@ -329,28 +336,8 @@ impl Watch {
     /// * Other errors if the request is rejected.
     pub async fn next(&mut self) -> Result<WatchBatch, Error> {
         loop {
-            if let Some(batch) = self.groups.batches.pop_front() {
+            if let Some(batch) = self.advance().await? {
                 return Ok(batch);
-            }
-            if self.is_done {
-                return Err(Error::StreamLost("the watch has stopped".to_owned()));
-            }
-            match self.step().await {
-                Ok(Some(batch)) => return Ok(batch),
-                Ok(None) => {}
-                Err(StreamError::Retryable(reason)) if !self.client.inner.config.direct => {
-                    match self.messages.take() {
-                        Some(_) => tracing::info!(%reason, "resuming a watch"),
-                        None => tracing::debug!(%reason, "an attempt to resume a watch failed"),
-                    }
-                    let exists = self.client.inner.cache.check_not_replaced();
-                    exists.inspect_err(|_| self.is_done = true)?;
-                }
-                Err(end) => {
-                    self.is_done = true;
-                    self.messages = None;
-                    return Err(end.into_error());
-                }
             }
         }
     }
@@ -377,11 +364,43 @@ impl Watch {
         Box::pin(stream::unfold(Some(self), step))
     }
 
-    async fn step(&mut self) -> Result<Option<WatchBatch>, StreamError> {
-        if self.messages.is_none() {
-            self.open(Limit::after(REOPEN_TIMEOUT)).await?;
+    /// Like [`Watch::next`], but also returns, without a batch, if the stream breaks or resumes.
+    pub(crate) async fn advance(&mut self) -> Result<Option<WatchBatch>, Error> {
+        if let Some(batch) = self.groups.batches.pop_front() {
+            return Ok(Some(batch));
         }
-        let Some(messages) = &mut self.messages else { return Ok(None) };
+        if self.is_done {
+            return Err(Error::StreamLost("the watch has stopped".to_owned()));
+        }
+        match self.step().await {
+            Ok(batch) => Ok(batch),
+            Err(StreamError::Retryable(reason)) if !self.client.inner.config.direct => {
+                match self.messages.take() {
+                    Some(_) => tracing::info!(%reason, "resuming a watch"),
+                    None => tracing::debug!(%reason, "an attempt to resume a watch failed"),
+                }
+                self.interruption = Some(reason);
+                let exists = self.client.inner.cache.check_not_replaced();
+                exists.inspect_err(|_| self.is_done = true)?;
+                Ok(None)
+            }
+            Err(end) => {
+                self.is_done = true;
+                self.messages = None;
+                Err(end.into_error())
+            }
+        }
+    }
+
+    /// Returns the last error if the stream has broken and is not open again yet.
+    pub(crate) fn interruption(&self) -> Option<&Error> {
+        self.interruption.as_ref()
+    }
+
+    async fn step(&mut self) -> Result<Option<WatchBatch>, StreamError> {
+        let Some(messages) = &mut self.messages else {
+            return self.open(Limit::after(REOPEN_TIMEOUT)).await.map(|()| None);
+        };
         let message = match messages.received.message().await {
             Ok(Some(message)) => message,
             Ok(None) => {
@@ -418,6 +437,7 @@ impl Watch {
         self.establish(&first);
         self.router.established();
         self.messages = Some(messages);
+        self.interruption = None;
         Ok(())
     }
 

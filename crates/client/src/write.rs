@@ -8,9 +8,11 @@ use holdfast_wire::v1;
 
 use crate::client::{Client, check_deadline};
 use crate::error::Error;
+use crate::expiry::{KEPT_TTL_MS, both_ttls, check_put, check_ttl, nonzero_millis};
 use crate::guard::{Guard, home_and_condition};
 use crate::method;
-use crate::operation::{KEPT_TTL_MS, Operation, check_expiry};
+use crate::older_servers;
+use crate::operation::Operation;
 use crate::options::{awaitable, with_condition, with_deadline, with_guard};
 use crate::types::{Condition, Entry, Origin};
 
@@ -35,6 +37,7 @@ impl Client {
             key: key.into(),
             value: value.into(),
             ttl: None,
+            initial_ttl: None,
             lease: LeaseId(0),
             keep_expiry: false,
             condition: None,
@@ -90,7 +93,8 @@ impl Client {
     /// # }
     /// ```
     pub fn increment(&self, key: impl Into<Bytes>, delta: i64) -> Increment {
-        Increment { client: self.clone(), key: key.into(), delta, ttl: None, guard: None }
+        let (client, key) = (self.clone(), key.into());
+        Increment { client, key, delta, ttl: None, initial_ttl: None, guard: None }
     }
 }
 
@@ -102,6 +106,7 @@ pub struct Put {
     key: Bytes,
     value: Bytes,
     ttl: Option<Duration>,
+    initial_ttl: Option<Duration>,
     lease: LeaseId,
     keep_expiry: bool,
     /// A condition on the current state of the key.
@@ -142,6 +147,14 @@ impl Put {
         self
     }
 
+    /// Makes the key expire after `ttl` if the put creates it. An existing key keeps its TTL or
+    /// lease. Cannot be combined with another option for the expiry, and requires cluster
+    /// version 7.
+    pub fn initial_ttl(mut self, ttl: Duration) -> Self {
+        self.initial_ttl = Some(ttl);
+        self
+    }
+
     /// Attaches the key to a lease, so that it is deleted when the lease expires or is revoked.
     /// Cannot be combined with a TTL.
     pub fn lease(mut self, lease: LeaseId) -> Self {
@@ -171,24 +184,27 @@ impl Put {
     pub async fn send(self) -> Result<PutAnswer, Error> {
         check_deadline(self.client.deadline)?;
         let Self { client, key, value, ttl, lease, keep_expiry, return_previous, .. } = self;
-        let ttl_ms = ttl.map(millis).or(KEPT_TTL_MS.filter(|_| keep_expiry));
-        check_expiry(keep_expiry, ttl_ms, lease.0)?;
+        let initial_ttl_ms = self.initial_ttl.map_or(0, nonzero_millis);
+        let ttl_ms = ttl.map(millis).or(KEPT_TTL_MS.filter(|_| keep_expiry || initial_ttl_ms != 0));
+        let lease_id = lease.0;
+        check_put(&v1::TxnPut { ttl_ms, lease_id, keep_expiry, initial_ttl_ms, ..<_>::default() })?;
         let (place, condition) = home_and_condition(&key, self.guard, self.condition);
         let request = v1::PutRequest {
             keyspace: client.wire_keyspace(),
             key,
             value,
             ttl_ms,
-            lease_id: lease.0,
+            lease_id,
             condition,
             return_previous,
             session: None,
             direct: client.inner.config.direct,
             keep_expiry,
-            initial_ttl_ms: 0,
+            initial_ttl_ms,
         };
         let limit = client.limit();
-        let response = client.mutate(&method::PUT, request, place, limit).await?;
+        let response = client.mutate(&method::PUT, request, place, limit).await;
+        let response = explained(response, self.initial_ttl)?;
         Ok(PutAnswer {
             applied: response.applied,
             current: response.current.map(Entry::from),
@@ -281,6 +297,7 @@ pub struct Increment {
     key: Bytes,
     delta: i64,
     ttl: Option<Duration>,
+    initial_ttl: Option<Duration>,
     guard: Option<Guard>,
 }
 
@@ -299,10 +316,26 @@ impl Increment {
     with_deadline!();
     with_guard!();
 
-    /// Makes the key expire after `ttl`, which must be between 1 s and ten years. Cannot be
-    /// combined with a guard.
+    /// Makes the key expire after `ttl`, which must be between 1 s and ten years. Every increment
+    /// restarts it. With a guard, this requires cluster version 7.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
+        self
+    }
+
+    /// Makes the key expire after `ttl` if the increment creates it. An existing key keeps its TTL
+    /// or lease. Cannot be combined with a TTL, and requires cluster version 7.
+    ///
+    /// ```no_run
+    /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
+    /// let window = std::time::Duration::from_secs(60);
+    /// let requests = client.increment("rate/ann", 1).initial_ttl(window).await?.value;
+    /// println!("allowed: {}", requests <= 100);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn initial_ttl(mut self, ttl: Duration) -> Self {
+        self.initial_ttl = Some(ttl);
         self
     }
 
@@ -314,22 +347,27 @@ impl Increment {
     ///   error, it was not applied and never will be.
     pub async fn send(mut self) -> Result<IncrementAnswer, Error> {
         check_deadline(self.client.deadline)?;
+        if self.ttl.is_some() && self.initial_ttl.is_some() {
+            return Err(both_ttls());
+        }
+        self.initial_ttl.map(check_ttl).transpose()?;
         if let Some(guard) = self.guard.take() {
             return Box::pin(self.in_transaction(guard)).await;
         }
-        let Self { client, key, delta, ttl, .. } = self;
+        let Self { client, key, delta, ttl, initial_ttl, .. } = self;
         let place = position(&key);
         let request = v1::IncrementRequest {
             keyspace: client.wire_keyspace(),
             key,
             delta,
-            ttl_ms: ttl.map(millis),
+            ttl_ms: ttl.map(millis).or(initial_ttl.and(KEPT_TTL_MS)),
             session: None,
             direct: client.inner.config.direct,
-            initial_ttl_ms: 0,
+            initial_ttl_ms: initial_ttl.map_or(0, millis),
         };
         let limit = client.limit();
-        let response = client.mutate(&method::INCREMENT, request, place, limit).await?;
+        let response = client.mutate(&method::INCREMENT, request, place, limit).await;
+        let response = explained(response, initial_ttl)?;
         Ok(IncrementAnswer {
             value: response.value,
             revision: Revision(response.revision),
@@ -339,12 +377,12 @@ impl Increment {
 
     /// Sends the increment as a transaction, because its own request has no guard.
     async fn in_transaction(self, guard: Guard) -> Result<IncrementAnswer, Error> {
-        if self.ttl.is_some() {
-            let text = "a guarded increment cannot set a TTL; it keeps the expiry of the key";
-            return Err(Error::Invalid(text.to_owned()));
-        }
-        let txn = self.client.txn().guard(guard).then(Operation::increment(self.key, self.delta));
-        let ran = txn.execute().await?;
+        let step = match self.ttl {
+            Some(ttl) => Operation::increment_with_ttl(self.key, self.delta, ttl),
+            None => Operation::increment(self.key, self.delta),
+        };
+        let step = self.initial_ttl.into_iter().fold(step, Operation::initial_ttl);
+        let ran = self.client.txn().guard(guard).then(step).execute().await?;
         let [result] = ran.results.as_slice() else {
             return Err(Error::Malformed(format!("{} results for one key", ran.results.len())));
         };
@@ -357,3 +395,8 @@ impl Increment {
 }
 
 awaitable!(Increment => IncrementAnswer, send);
+
+/// Explains the error with which an older server rejects a write that has an `initial_ttl`.
+fn explained<S>(response: Result<S, Error>, initial_ttl: Option<Duration>) -> Result<S, Error> {
+    if initial_ttl.is_some() { response.map_err(older_servers::explain) } else { response }
+}

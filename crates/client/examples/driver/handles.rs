@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::messages::{
-    Outcome, bytes, event, from_hex, leader, number, outcome_of, text, to_hex, ttl,
+    Outcome, bytes, event, from_hex, leader, number, outcome_of, state, text, to_hex, ttl,
 };
 
 /// The lines of a watch or an observer.
@@ -72,11 +72,15 @@ impl Handles {
         Ok(response)
     }
 
-    /// Runs `watch` or `observe`.
+    /// Runs `watch`, `observe` or `follow`.
     pub async fn follow(&self, id: u64, client: &Client, request: &Value) -> Outcome<Lines> {
         let lines = if request["op"] == "observe" {
             let leaders = client.election(bytes(&request["name"])).observe();
             lines_of(leaders.into_stream(), |current| vec![leader(current)])
+        } else if request["op"] == "follow" {
+            let prefix = bytes(&request["prefix"]);
+            let states = client.follow(prefix.clone()).into_stream();
+            lines_of(states, move |entries| vec![json!({"event": state(&prefix, &entries)})])
         } else {
             watch(client, request).await?
         };
@@ -155,9 +159,9 @@ async fn watch(client: &Client, request: &Value) -> Outcome<Lines> {
 
 fn lines_of<T: 'static>(
     items: impl Stream<Item = Outcome<T>> + Send + 'static,
-    lines: fn(T) -> Vec<Value>,
+    lines: impl Fn(T) -> Vec<Value> + Send + 'static,
 ) -> Lines {
-    let lines = items.map(move |item| item.map_or_else(|end| vec![outcome_of(Err(end))], lines));
+    let lines = items.map(move |item| item.map_or_else(|end| vec![outcome_of(Err(end))], &lines));
     lines.flat_map(stream::iter).boxed()
 }
 

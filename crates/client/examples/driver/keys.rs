@@ -1,13 +1,13 @@
 //! The operations that read and write keys.
 
 use holdfast_client::{
-    BatchAnswer, Client, Compare, Condition, Entry, Error, LeaseId, Operation, Relation, Revision,
+    BatchAnswer, Client, Compare, Condition, Entry, LeaseId, Operation, Relation, Revision,
     TxnResult,
 };
 use serde_json::{Value, json};
 
 use crate::messages::{
-    Outcome, bytes, condition, entry, guard, list, outcome_of, text, ttl, unknown_operation,
+    Outcome, bytes, condition, delta, duration, entry, guard, list, outcome_of, unknown_operation,
 };
 
 /// Adds the guard of a request, if it has one, to a builder.
@@ -26,17 +26,7 @@ pub async fn run(client: &Client, request: &Value) -> Outcome {
         "get" => Ok(found(client.get(key).await?.as_ref())),
         "put" => put(client, request).await,
         "delete" => delete(client, request).await,
-        "increment" => {
-            let done = guarded!(client.increment(key, delta(request)), request).await?;
-            Ok(json!({"value": done.value, "revision": done.revision.0}))
-        }
-        "update" => {
-            let append = bytes(&request["append"]);
-            let update = client.update(key, |old| {
-                Ok::<_, Error>([old.unwrap_or_default(), append.clone()].concat())
-            });
-            Ok(json!({"value": text(&guarded!(update, request).await?)}))
-        }
+        "increment" => increment(client, request).await,
         "txn" => txn(client, request).await,
         "batch_get" => {
             let keys: Vec<_> = list(&request["keys"]).map(bytes).collect();
@@ -59,8 +49,11 @@ async fn put(client: &Client, request: &Value) -> Outcome {
     if let Some(condition) = condition(request) {
         put = put.condition(condition);
     }
-    if !request["ttl_ms"].is_null() {
-        put = put.ttl(ttl(request));
+    if let Some(ttl) = duration(&request["ttl_ms"]) {
+        put = put.ttl(ttl);
+    }
+    if let Some(ttl) = duration(&request["initial_ttl_ms"]) {
+        put = put.initial_ttl(ttl);
     }
     if let Some(lease) = request["lease"].as_u64() {
         put = put.lease(LeaseId(lease));
@@ -70,6 +63,18 @@ async fn put(client: &Client, request: &Value) -> Outcome {
     }
     let done = guarded!(put, request).await?;
     Ok(if done.applied { json!({"revision": done.revision.0}) } else { failed(done.current) })
+}
+
+async fn increment(client: &Client, request: &Value) -> Outcome {
+    let mut increment = client.increment(bytes(&request["key"]), delta(request));
+    if let Some(ttl) = duration(&request["ttl_ms"]) {
+        increment = increment.ttl(ttl);
+    }
+    if let Some(ttl) = duration(&request["initial_ttl_ms"]) {
+        increment = increment.initial_ttl(ttl);
+    }
+    let done = guarded!(increment, request).await?;
+    Ok(json!({"value": done.value, "revision": done.revision.0}))
 }
 
 async fn delete(client: &Client, request: &Value) -> Outcome {
@@ -138,18 +143,23 @@ async fn batch_write(client: &Client, request: &Value) -> Outcome {
 
 fn operation(step: &Value) -> Outcome<Operation> {
     let (key, value) = (bytes(&step["key"]), bytes(&step["value"]));
-    match step["op"].as_str().unwrap_or_default() {
-        "get" => Ok(Operation::get(key)),
-        "put" if step["keep_expiry"] == true => Ok(Operation::put(key, value).keep_expiry()),
-        "put" => Ok(Operation::put(key, value)),
-        "delete" => Ok(Operation::delete(key)),
-        "increment" => Ok(Operation::increment(key, delta(step))),
-        _ => Err(unknown_operation(step)),
+    let mut operation = match (step["op"].as_str().unwrap_or_default(), duration(&step["ttl_ms"])) {
+        ("get", _) => Operation::get(key),
+        ("put", None) => Operation::put(key, value),
+        ("put", Some(ttl)) => Operation::put(key, value).ttl(ttl),
+        ("delete", _) => Operation::delete(key),
+        ("delete_prefix", _) => Operation::delete_prefix(bytes(&step["prefix"])),
+        ("increment", None) => Operation::increment(key, delta(step)),
+        ("increment", Some(ttl)) => Operation::increment_with_ttl(key, delta(step), ttl),
+        _ => return Err(unknown_operation(step)),
+    };
+    if let Some(ttl) = duration(&step["initial_ttl_ms"]) {
+        operation = operation.initial_ttl(ttl);
     }
-}
-
-fn delta(request: &Value) -> i64 {
-    request["delta"].as_i64().unwrap_or_default()
+    if let Some(lease) = step["lease"].as_u64() {
+        operation = operation.lease(LeaseId(lease));
+    }
+    Ok(if step["keep_expiry"] == true { operation.keep_expiry() } else { operation })
 }
 
 fn found(current: Option<&Entry>) -> Value {

@@ -5,6 +5,7 @@ mod connect;
 mod handles;
 mod keys;
 mod messages;
+mod transact;
 
 use std::collections::HashMap;
 use std::error::Error;
@@ -79,13 +80,15 @@ impl Driver {
         let client = &connect::for_request(&self.client, request)?;
         let handle = number(&request["handle"]);
         let value = match request["op"].as_str().unwrap_or_default() {
-            "watch" | "observe" => {
+            "watch" | "observe" | "follow" => {
                 return Ok((json!({}), Some(self.handles.follow(id, client, request).await?)));
             }
             "lease" | "lock" | "campaign" | "acquire" => {
                 self.handles.take(id, client, request).await?
             }
             "inspect" | "leader" | "holders" => handles::inspect(client, request).await?,
+            "update" => transact::update(client, request).await?,
+            "transact" => transact::transact(client, request).await?,
             "held" => json!({"held": self.handles.is_held(handle)}),
             "release" => json!({"held": self.handles.release(handle).await?}),
             "cancel" => self.handles.release(handle).await.map(|_| json!({}))?,

@@ -25,6 +25,14 @@ pub fn ttl(request: &Value) -> Duration {
     Duration::from_millis(number(&request["ttl_ms"]))
 }
 
+pub fn duration(field: &Value) -> Option<Duration> {
+    field.as_u64().map(Duration::from_millis)
+}
+
+pub fn delta(request: &Value) -> i64 {
+    request["delta"].as_i64().unwrap_or_default()
+}
+
 pub fn guard(request: &Value) -> Outcome<Option<Guard>> {
     request["guard"].as_str().map(str::parse).transpose()
 }
@@ -80,6 +88,11 @@ pub fn event(event: &Event) -> Value {
     }
 }
 
+pub fn state(prefix: &[u8], entries: &[Entry]) -> Value {
+    let pairs: Vec<_> = entries.iter().map(|it| [&it.key[..], &it.value].join(&b'=')).collect();
+    json!({"type": "state", "key": text(prefix), "value": text(&pairs.join(&b','))})
+}
+
 pub fn leader(leader: Option<Leader>) -> Value {
     let leader = leader.map(|it| json!({"value": text(&it.value), "token": it.fencing_token}));
     json!({"leader": leader})
@@ -95,8 +108,11 @@ pub fn outcome_of(outcome: Outcome) -> Value {
     json!({"error": {"code": code, "message": message, "outcome_unknown": unknown}})
 }
 
-/// Returns the name of the variant in capitals, such as `LOCK_NOT_HELD`.
+/// Returns the name of the variant in capitals, such as `LOCK_NOT_HELD`, or `CONTENTION`.
 fn code_of(error: &Error) -> String {
+    if error.is_contention() {
+        return "CONTENTION".to_owned();
+    }
     let mut code = String::new();
     for letter in format!("{error:?}").chars().take_while(char::is_ascii_alphabetic) {
         if letter.is_ascii_uppercase() && !code.is_empty() {

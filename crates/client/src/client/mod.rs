@@ -15,6 +15,7 @@ use holdfast_runtime::{Backoff, Handle, Tasks, spawn};
 use holdfast_wire::v1;
 
 use crate::call::{Kind, Limit, Plan, Prefer, Target};
+use crate::contention::Queues;
 use crate::environment::Environment;
 use crate::error::Error;
 use crate::map::{MapCache, Range};
@@ -64,6 +65,8 @@ pub(crate) struct Inner {
     pub(crate) environment: Environment,
     pub(crate) cache: Arc<MapCache>,
     pub(crate) sessions: Sessions,
+    /// The calls that take turns for contended keys.
+    pub(crate) queues: Queues,
     /// Background tasks, which stop when the last clone is dropped.
     tasks: Tasks,
     /// Tasks that release locks and leave queues after their guards have been dropped.
@@ -257,6 +260,7 @@ impl Inner {
         let inner = Arc::new(Self {
             config,
             sessions: Sessions::new(environment.entropy.clone()),
+            queues: Queues::default(),
             environment,
             cache: Arc::new(cache),
             tasks: Tasks::new(),

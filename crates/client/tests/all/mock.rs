@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, stream};
 use holdfast_client::{Client, ClientBuilder};
 use holdfast_mock::Answer::{self, Many, One, Refusal, Silence};
@@ -32,6 +33,7 @@ pub enum Call {
     Put(v1::PutRequest),
     BatchGet(v1::BatchGetRequest),
     Delete(v1::DeleteRequest),
+    Increment(v1::IncrementRequest),
     BatchWrite(v1::BatchWriteRequest),
     Open(v1::SessionOpenRequest),
     SessionAlive(v1::SessionKeepAliveRequest),
@@ -64,6 +66,8 @@ pub enum Reply {
     /// As `Pages`, after a delay.
     PagesAfter(Duration, Vec<Result<v1::ScanResponse, Status>>),
     Watched(Vec<Result<v1::WatchResponse, Status>>),
+    /// As `Watched`, with messages that the test sends later.
+    Watching(BoxStream<'static, Result<v1::WatchResponse, Status>>),
     /// The success of a request that opens or renews a session.
     Session(Option<v1::Header>),
     /// The keyspace that was created or altered.
@@ -303,6 +307,7 @@ fn serve_keys(node: &mut Node<Member>) {
     scripted!(node, "Kv/Delete", Delete,
         |_| v1::DeleteResponse { applied: true, ..<_>::default() },
         Reply::Delete(deleted) => One(deleted));
+    scripted!(node, "Kv/Increment", Increment, |_| ());
     scripted!(node, "Kv/Txn", Txn, |_| {
         v1::TxnResponse { succeeded: true, revision: 9, ..<_>::default() }
     }, Reply::Txn(ran) => One(ran));
@@ -407,13 +412,14 @@ impl Member {
             return Refusal(Status::invalid_argument("no create"));
         };
         let messages = match self.take(&Call::Watch(create)) {
-            Reply::Watched(messages) => messages,
+            Reply::Watched(messages) => stream::iter(messages).boxed(),
+            Reply::Watching(messages) => messages,
             Reply::Refuse(status) => return Refusal(status),
             _ => panic!("the reply does not fit a watch"),
         };
         // The stream stays open after the last message, like that of a real watch.
         let end = End(self.shared.watch_ended.clone());
-        let open = stream::iter(messages).chain(stream::pending()).inspect(move |_| {
+        let open = messages.chain(stream::pending()).inspect(move |_| {
             let _part_of_it = &end;
         });
         Many(open.boxed())

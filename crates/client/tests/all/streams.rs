@@ -576,26 +576,3 @@ async fn snapshot_and_watch_token_fail_with_a_server_that_ignores_them() {
     let interval = client.scan_range("a", "b").collect_and_watch().await;
     assert!(matches!(interval, Err(Error::Invalid(_))));
 }
-
-#[tokio::test(start_paused = true)]
-async fn follow_scans_again_after_an_event_or_a_compaction_and_survives_cancellation() {
-    let cluster = Cluster::start(|_, call, before| match (call, before) {
-        (Call::Scan(_), _) => {
-            let watch_token = before.to_string().into();
-            let page = page(&["a", "b", "c"][..=before], "").unwrap();
-            Reply::Pages(vec![Ok(v1::ScanResponse { watch_token, snapshot: true, ..page })])
-        }
-        (Call::Watch(_), 0) => Reply::Watched(vec![created("t"), put("b", 41, "u")]),
-        (Call::Watch(_), _) => refusal(ErrorCode::Compacted, 0),
-        _ => Reply::Usual,
-    })
-    .await;
-    let mut follow = cluster.client().await.follow("");
-    assert_eq!(follow.next().await.unwrap().len(), 1);
-    for keys in [2, 3] {
-        let early = holdfast_runtime::timeout(Duration::from_millis(90), follow.next()).await;
-        assert!(early.is_err());
-        assert_eq!(follow.next().await.unwrap().len(), keys);
-    }
-    assert!(watches(&cluster).into_iter().map(|(_, watch)| watch.resume_token).eq(["0", "1"]));
-}

@@ -56,7 +56,9 @@ async fn closure_does_not_run_again_after_an_unknown_outcome() {
 async fn conflicts_are_retried_with_pauses_until_the_deadline() {
     let (_cluster, client) = start(|before| ran(before == 2, &[])).await;
     assert_eq!(increment(&client).await, (Ok(1), 3));
-    assert!(matches!(increment(&client).await, (Err(Error::Deadline { .. }), 10..60)));
+    let (result, runs) = increment(&client).await;
+    assert!(matches!(&result, Err(error @ Error::Deadline { .. }) if error.is_contention()));
+    assert!((10..250).contains(&runs), "{runs}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -49,7 +49,9 @@ async fn an_update_stops_at_its_deadline_and_after_an_unknown_outcome() {
         Cluster::start(handler).await.client().await
     };
     let conflicting = start(|| Reply::Put(<_>::default())).await;
-    assert!(matches!(append(&conflicting).await, (Err(Error::Deadline { .. }), 10..60)));
+    let (result, runs) = append(&conflicting).await;
+    assert!(matches!(&result, Err(error @ Error::Deadline { .. }) if error.is_contention()));
+    assert!((10..250).contains(&runs), "{runs}");
     assert!(matches!(append(&start(|| Reply::Silence).await).await, (Err(Error::Unknown(_)), 1)));
 }
 

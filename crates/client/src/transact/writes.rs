@@ -1,0 +1,181 @@
+//! The buffered writes of one run of a transaction, combined into one step per key.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use holdfast_model::LeaseId;
+
+use super::under;
+use crate::error::Error;
+use crate::expiry::check_ttl;
+use crate::operation::Operation;
+
+/// What a write does to the expiry of its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Expiry {
+    Never,
+    Ttl(Duration),
+    Lease(LeaseId),
+    Keep,
+    /// A TTL if the write creates the key, and otherwise `Keep`.
+    InitialTtl(Duration),
+}
+
+/// The writes of a run. The prefixes are deleted first, and then the keys are written.
+#[derive(Debug, Default)]
+pub(super) struct Writes {
+    /// The deleted prefixes, none of which is under another.
+    prefixes: BTreeSet<Bytes>,
+    keys: BTreeMap<Bytes, Write>,
+    /// The error of the first invalid write, with which the commit fails.
+    failure: Option<Error>,
+}
+
+/// The combined effect of all writes to one key.
+#[derive(Debug)]
+enum Write {
+    Put(Bytes, Expiry),
+    Delete,
+    /// Increments that set no expiry. The run has read the key, so it knows whether it `exists`.
+    Increment {
+        delta: i64,
+        sum: i64,
+        exists: bool,
+    },
+}
+
+impl Writes {
+    /// Returns the value of `key`, if the writes determine it.
+    pub(super) fn value(&self, key: &[u8]) -> Option<Option<Bytes>> {
+        match self.keys.get(key) {
+            Some(Write::Put(value, _)) => Some(Some(value.clone())),
+            Some(Write::Increment { sum, .. }) => Some(Some(sum.to_string().into())),
+            Some(Write::Delete) => Some(None),
+            None => self.has_deleted(key).then_some(None),
+        }
+    }
+
+    /// Returns whether a deleted prefix covers all keys that start with `prefix`.
+    pub(super) fn has_deleted(&self, prefix: &[u8]) -> bool {
+        self.prefixes.iter().any(|deleted| prefix.starts_with(deleted))
+    }
+
+    /// Returns the written keys that start with `prefix`.
+    pub(super) fn keys_under<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = &'a Bytes> {
+        under(&self.keys, prefix).map(|(key, _)| key)
+    }
+
+    pub(super) fn put(&mut self, key: Bytes, value: Bytes, expiry: Expiry) {
+        self.check(expiry);
+        // `Keep` and `InitialTtl` refer to the key as the earlier writes have left it, but a server
+        // would apply them to the stored key.
+        let is_deleted = self.value(&key) == Some(None);
+        let expiry = match (expiry, self.keys.get(&key)) {
+            (Expiry::Keep, _) if is_deleted => {
+                let key = key.escape_ascii();
+                let text = format!("cannot keep the expiry of \"{key}\" after deleting it");
+                self.failure.get_or_insert(Error::FailedPrecondition(text));
+                return;
+            }
+            (Expiry::InitialTtl(ttl), _) if is_deleted => Expiry::Ttl(ttl),
+            (Expiry::Keep | Expiry::InitialTtl(_), Some(Write::Put(_, earlier))) => *earlier,
+            (Expiry::Keep | Expiry::InitialTtl(_), Some(Write::Increment { exists, .. })) => {
+                if *exists {
+                    Expiry::Keep
+                } else {
+                    Expiry::Never
+                }
+            }
+            (expiry, _) => expiry,
+        };
+        self.keys.insert(key, Write::Put(value, expiry));
+    }
+
+    /// Adds `delta` to `old`, which is the value of `key` in this run, and returns the sum.
+    pub(super) fn increment(
+        &mut self,
+        key: Bytes,
+        old: Option<&[u8]>,
+        delta: i64,
+        expiry: Expiry,
+    ) -> Result<i64, Error> {
+        let add = |number: Option<i64>| {
+            number.and_then(|number| number.checked_add(delta)).ok_or_else(|| {
+                let key = key.escape_ascii();
+                Error::NotANumber(format!("adding {delta} to \"{key}\" gives no 64-bit integer"))
+            })
+        };
+        let sum = add(old.map_or(Some(0), number))?;
+        self.check(expiry);
+        let put = |expiry| Write::Put(sum.to_string().into(), expiry);
+        let write = match (expiry, self.keys.get(&key)) {
+            (Expiry::Ttl(_), _) => put(expiry),
+            (Expiry::InitialTtl(ttl), _) if old.is_none() => put(Expiry::Ttl(ttl)),
+            (_, Some(Write::Put(_, earlier))) => put(*earlier),
+            (_, Some(Write::Increment { delta, exists, .. })) => {
+                Write::Increment { delta: add(Some(*delta))?, sum, exists: *exists }
+            }
+            (_, None) if !self.has_deleted(&key) => {
+                Write::Increment { delta, sum, exists: old.is_some() }
+            }
+            (_, None | Some(Write::Delete)) => put(Expiry::Never),
+        };
+        self.keys.insert(key, write);
+        Ok(sum)
+    }
+
+    pub(super) fn delete(&mut self, key: Bytes) {
+        if self.has_deleted(&key) {
+            self.keys.remove(&key);
+        } else {
+            self.keys.insert(key, Write::Delete);
+        }
+    }
+
+    pub(super) fn delete_prefix(&mut self, prefix: Bytes) {
+        self.keys.retain(|key, _| !key.starts_with(&prefix));
+        if !self.has_deleted(&prefix) {
+            self.prefixes.retain(|deleted| !deleted.starts_with(&prefix));
+            self.prefixes.insert(prefix);
+        }
+    }
+
+    /// Returns the steps of the commit.
+    pub(super) fn into_steps(self) -> Result<Vec<Operation>, Error> {
+        if let Some(failure) = self.failure {
+            return Err(failure);
+        }
+        let keys = self.keys.into_iter().map(|(key, write)| match write {
+            Write::Put(value, expiry) => expiry.set_on(Operation::put(key, value)),
+            Write::Delete => Operation::delete(key),
+            Write::Increment { delta, .. } => Operation::increment(key, delta),
+        });
+        Ok(self.prefixes.into_iter().map(Operation::delete_prefix).chain(keys).collect())
+    }
+
+    fn check(&mut self, expiry: Expiry) {
+        if let Expiry::Ttl(ttl) | Expiry::InitialTtl(ttl) = expiry
+            && let Err(error) = check_ttl(ttl)
+        {
+            self.failure.get_or_insert(error);
+        }
+    }
+}
+
+impl Expiry {
+    fn set_on(self, put: Operation) -> Operation {
+        match self {
+            Self::Never => put,
+            Self::Ttl(ttl) => put.ttl(ttl),
+            Self::Lease(lease) => put.lease(lease),
+            Self::Keep => put.keep_expiry(),
+            Self::InitialTtl(ttl) => put.initial_ttl(ttl),
+        }
+    }
+}
+
+/// Parses a number as servers do, which accept no plus sign.
+fn number(value: &[u8]) -> Option<i64> {
+    std::str::from_utf8(value).ok().filter(|text| !text.starts_with('+'))?.parse().ok()
+}
