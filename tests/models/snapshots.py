@@ -115,9 +115,11 @@ class Snapshot(Model[World]):
         if s.phase == "idle":
             yield "the snapshot begins", s._replace(phase="preparing")
         elif s.phase == "preparing":
-            for r in sorted(set(PARTS) - s.claimed):
+            for r in (r for r in PARTS if not s.points[r]):
                 yield f"range {r} applies Prepare", self.prepare(s, r)
-            if s.claimed == set(PARTS):
+            for r in sorted(s.claimed):
+                yield f"range {r} cannot reach the home, and aborts", released(s, r)
+            if all(s.points[r] for r in PARTS):
                 yield "the home applies Decide", with_point(s, HOME)._replace(phase="decided")
         elif s.confirmed == set(PARTS):
             orders = frozenset(x for x in s.orders if x.snapshot == s.points)
@@ -137,7 +139,10 @@ class Snapshot(Model[World]):
     def finish(self, s: World, r: int) -> Iterator[tuple[str, World]]:
         if r in s.claimed:
             yield f"range {r} asks the home, and finishes by itself", released(s, r)
-        yield f"range {r} applies Finish", released(s, r)._replace(confirmed=s.confirmed | {r})
+        if r in s.claimed or self.defect == "EARLY_END_IGNORED":
+            yield f"range {r} applies Finish", released(s, r)._replace(confirmed=s.confirmed | {r})
+        else:
+            yield f"Finish finds no part in range {r}, so the attempt fails", World(phase="over")
 
     def violation(self, s: World) -> str:
         return "" if s.orders else "the snapshot shows a state that never existed"
@@ -155,6 +160,7 @@ SCENES = {
 
 DEFECTS = {
     "INTERVAL_UNCLAIMED": "no TTL",
+    "EARLY_END_IGNORED": "no TTL",
     "TTL_NOT_PRESERVED": "TTL in a part",
 }
 

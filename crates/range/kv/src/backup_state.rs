@@ -82,6 +82,9 @@ pub(crate) struct BackupState {
     /// The highest floor for which the range has completed one.
     #[prost(uint64, tag = "10")]
     pub repaired_floor: u64,
+    /// Whether keys with leases of other ranges were imported, and have not been repaired yet.
+    #[prost(bool, tag = "11")]
+    pub has_unattached_keys: bool,
 }
 
 impl BackupState {

@@ -21,9 +21,9 @@ use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
 use holdfast_model::{LeaseId, Revision, Span};
 
 use crate::command::{
-    Command, Condition, EndSweep, EtcdKeys, EtcdOperation, EtcdStep, EtcdTxn, Finish, Import, Item,
-    LeaseAction, LeaseRevoke, Operation, REMOTE_LEASES_APPLY_VERSION, SessionTag, Txn,
-    TxnOperation, TxnStep,
+    Command, CompareTarget, Condition, EndSweep, EtcdKeys, EtcdOperation, EtcdStep, EtcdTxn,
+    Finish, Import, Item, LeaseAction, LeaseRevoke, Operation, REMOTE_LEASES_APPLY_VERSION,
+    SessionTag, Txn, TxnOperation, TxnStep,
 };
 use crate::decode::{DecodedEntry, EntryBody};
 use crate::empty_interval::EmptyInterval;
@@ -475,7 +475,10 @@ impl<'a> Prefetcher<'a> {
         for compare in &txn.compares {
             match !compare.is_of_interval() {
                 _ if compare.is_lock_guard() => self.need(Need::Lock(compare.key.clone()))?,
-                true => self.version(&compare.key, true)?,
+                true => {
+                    let needs_value = matches!(compare.target, Some(CompareTarget::Value(_)));
+                    self.version(&compare.key, needs_value)?
+                }
                 false => self.interval(&self.known_empty.scan_start(&compare.key), &compare.end)?,
             }
         }

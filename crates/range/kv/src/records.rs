@@ -28,6 +28,7 @@
 //! meta     "runs"                                 `LeaderRuns`: absent before a change of leader
 //! meta     "part/" ‖ attempt 8                    `PreparedPart`
 //! meta     "decision/" ‖ attempt 8                `Decision`
+//! meta     "sweep/" ‖ lease 8                     the ID of a lease that needs a sweep
 //! meta     "etcd/alarms"                          AlarmsRecord
 //! meta     "etcd/auth"                            AuthRecord: absent before the first change
 //! meta     "etcd/auth/role/" ‖ name               AuthRoleRecord

@@ -1,10 +1,10 @@
 //! Tracks the leases and transactions that a split of a range (one shard) could break.
 //!
-//! A lock that is attached to a lease must stay in the same range as the lease. So must a key, until
-//! the range has apply version 5. But each has its own *position*, a 64-bit hash, and a split halves the range's *span* of positions. A lease
-//! ID stores only the upper 32 bits of its position, and no split divides positions that agree in
-//! those bits. All other positions are *separable*: some split could put them into different
-//! ranges.
+//! A lock that is attached to a lease must stay in the same range as the lease. So must a key,
+//! until the range has apply version 5. But each has its own *position*, a 64-bit hash, and a split
+//! halves the range's *span* of positions. A lease ID stores only the upper 32 bits of its
+//! position, and no split divides positions that agree in those bits. All other positions are
+//! *separable*: some split could put them into different ranges.
 //!
 //! The top three bits of a position select its *eighth* of the hash ring. A range that may split
 //! accepts only attachments in their lease's eighth, just like a keyspace with the default of eight
@@ -44,7 +44,7 @@ pub(crate) struct SplitHazards {
     /// The others: they were imported, or made before the range was allowed to split.
     crossing: u64,
     /// One bit for each eighth in which a transaction with separable keys has run.
-    transactions: u32,
+    pub transactions: u32,
 }
 
 impl SplitHazards {

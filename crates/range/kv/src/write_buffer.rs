@@ -701,6 +701,11 @@ impl<'a> WriteBuffer<'a> {
         self.raw(family, key)?.map(|value| decode_record(family_name(family), value)).transpose()
     }
 
+    /// Whether `key` has a record in an internal family, even an empty one.
+    pub fn has_record(&self, family: Family, key: &Bytes) -> Result<bool> {
+        Ok(self.raw(family, key)?.is_some())
+    }
+
     fn raw(&self, family: Family, key: &Bytes) -> Result<Option<Bytes>> {
         if !is_owned(self.span, family, key) {
             return Ok(None);

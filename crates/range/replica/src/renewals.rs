@@ -394,7 +394,8 @@ mod tests {
     use super::*;
 
     fn lease(ttl_ms: u64, expires_at_ms: u64) -> LeaseInfo {
-        LeaseInfo { id: LeaseId(1), ttl_ms, expires_at_ms, attached: 0, is_stale: false }
+        let (is_stale, has_ended) = (false, false);
+        LeaseInfo { id: LeaseId(1), ttl_ms, expires_at_ms, attached: 0, is_stale, has_ended }
     }
 
     /// Returns the response at range time `now_ms` without an entry.

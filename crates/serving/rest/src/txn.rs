@@ -315,9 +315,13 @@ impl<'a> StepResult<'a> {
             TxnResult::Txn { .. } => (0, 0, Vec::new()),
         };
         let more = matches!(result, TxnResult::Range { more: true, .. });
-        let digests = result.entries().iter().map(|it| KeysDigest::of(&it.key, it.revision));
-        let is_whole = matches!(result, TxnResult::Range { more: false, .. });
-        let digest = is_whole.then(|| digests.sum::<KeysDigest>().to_string());
+        let digest = match result {
+            TxnResult::Range { entries, more: false } => {
+                let digests = entries.iter().map(|it| KeysDigest::of(&it.key, it.revision));
+                Some(digests.sum::<KeysDigest>().to_string())
+            }
+            _ => None,
+        };
         Self { count, value, entries, more, revision: revision.0, digest }
     }
 }

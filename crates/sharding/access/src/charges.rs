@@ -49,6 +49,8 @@ impl Branch {
 /// in a branch in which it deletes. A conditional delete may read in its other branch.
 pub fn is_read(operation: &Operation) -> bool {
     let branches = match operation {
+        // It may examine as many keys as a scan.
+        Operation::Txn(txn) if txn.compares_digest() => return true,
         Operation::Txn(txn) => [Branch::of(&txn.success), Branch::of(&txn.failure)],
         Operation::Etcd(txn) => [Branch::of_etcd(&txn.success), Branch::of_etcd(&txn.failure)],
         _ => return false,

@@ -108,7 +108,7 @@ pub enum ApiError {
     /// separate them.
     #[error(
         "key \"{key}\" cannot be attached to lease {lease}, which is alive but was granted for \
-         another key; give both keys the same {{tag}}"
+         another key; finish the upgrade, or give both keys the same {{tag}}"
     )]
     LeaseOfOtherTag {
         /// An excerpt of the key.

@@ -160,7 +160,9 @@ impl Applier<'_> {
             .insert(&Arc::new(decode_record("meta", record.clone())?));
         self.buffer.set(Family::Meta, attempt_key(PART, attempt.id), Some(record));
         self.commits.has_new_parts = true;
-        self.report(attempt.id, || Step::Prepared);
+        if !part.share.txn.is_snapshot() {
+            self.report(attempt.id, || Step::Prepared);
+        }
         Ok(Outcome::Voted(Box::new(Vote { holds, success, failure, base, digests })))
     }
 
@@ -169,9 +171,8 @@ impl Applier<'_> {
         if self.span_overlap_of_share(share).has_foreign {
             return Err(self.wrong_span().into());
         }
-        let has_remote_lease = share.txn.leased_puts().any(|put| put.has_remote_lease)
-            || share.txn.operations().any(|step| matches!(step, TxnOperation::Lease(_)));
-        if !self.allows_cross_range() || has_remote_lease && !self.allows_remote_leases() {
+        self.check_version(&share.txn)?;
+        if !self.allows_cross_range() {
             return Err(Refusal::NotReady.into());
         }
         crate::validate::share_shape(share).map_err(|what| Refusal::Malformed { what }.into())
@@ -252,7 +253,8 @@ impl Applier<'_> {
         let decision = Decision { attempt: attempt.id, succeeded, parts, clock_ms: base.clock_ms };
         self.report(attempt.id, || Step::Decided {
             branch: Some(succeeded),
-            parts: decision.parts.clone(),
+            // The parts of a snapshot write nothing, and may end regardless of the decision.
+            parts: if share.txn.is_snapshot() { Vec::new() } else { decision.parts.clone() },
             session: self.deciding_request,
         });
         self.buffer.set(
@@ -330,7 +332,9 @@ impl Applier<'_> {
         let Some(part) = parts.remove(attempt) else { return Ok(None) };
         self.buffer.set(Family::Meta, attempt_key(PART, attempt), None);
         self.commits.has_ended_parts = true;
-        self.report(attempt, || Step::Finished(branch));
+        if !part.share.txn.is_snapshot() {
+            self.report(attempt, || Step::Finished(branch));
+        }
         let outcome = branch.map(|succeeded| self.run_part(&part, succeeded)).transpose()?;
         self.remove_overdue(&part)?;
         Ok(outcome)

@@ -16,8 +16,8 @@
 //! * Replicas drop deletions below the compacted revision at different times, and could disagree on
 //!   that check. So a version below that revision is rejected without reading the key, unless the
 //!   range has never stored a deletion.
-//! * The lease of a version must exist if it is in this range, even if etcd has revoked it since. A migration can later
-//!   remove a lease without keys, which creates no revision.
+//! * The lease of a version must exist if it is in this range, even if etcd has revoked it since. A
+//!   migration can later remove a lease without keys, which creates no revision.
 //! * A migration can also raise the revision and the compacted revision.
 //!
 //! A batch with versions below the range's revision invalidates the storage engine's cache of
@@ -94,6 +94,7 @@ impl Applier<'_> {
         let backup = self.backup_mut();
         if has_remote_lease {
             // The repair attaches these keys to their leases.
+            backup.has_unattached_keys = true;
             backup.repair_floor = backup.repair_floor.max(backup.repaired_floor + 1);
         }
         // A copy, which does not keep the log entry in memory.

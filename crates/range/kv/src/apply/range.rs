@@ -105,7 +105,12 @@ impl Applier<'_> {
         if !config.may_split {
             self.buffer.split_hazards = SplitHazards::default();
         } else if current.map(counted_by) != Some(counted_by(config)) {
-            self.buffer.split_hazards = self.scan_split_hazards()?;
+            let mut hazards = self.scan_split_hazards()?;
+            if current.is_some_and(|it| it.may_split && it.span == config.span) {
+                // No scan finds the transactions that have run.
+                hazards.transactions = self.buffer.split_hazards.transactions;
+            }
+            self.buffer.split_hazards = hazards;
         }
         Ok(Outcome::Configured(config))
     }

@@ -20,8 +20,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use holdfast_env::defect;
 use holdfast_lsm::Family;
-use holdfast_model::LeaseId;
 use holdfast_model::limits::RANGE_DELETE_KEYS_MAX;
+use holdfast_model::{LeaseId, Span};
 
 use super::{Applier, OpResult};
 use crate::command::{
@@ -46,16 +46,13 @@ impl Applier<'_> {
         self.buffer.span.contains(id.position())
     }
 
-    /// Runs a step in the range of its lease. Returns whether the key was among the attachments. A
+    /// Runs a step in the range of its lease. Returns whether the key is a remote attachment. A
     /// step that `is_checked` has passed a dry run, and cannot be refused.
     pub(super) fn lease_step(&mut self, step: &LeaseStep, is_checked: bool) -> OpResult<bool> {
         let (id, attachment) = (LeaseId(step.lease), Attachment::Key(step.key.clone()));
-        if !self.allows_remote_leases() {
-            return Err(Refusal::NotReady.into());
-        }
         self.check_lease_owned(id)?;
         let record = attachment_key(id, &attachment);
-        let was_attached = self.buffer.record::<()>(Family::Lease, &record)?.is_some();
+        let was_attached = self.buffer.has_record(Family::Lease, &record)?;
         match step.action() {
             action @ (LeaseAction::Attach | LeaseAction::Reattach) => {
                 let is_counted = was_attached || action == LeaseAction::Reattach;
@@ -76,7 +73,7 @@ impl Applier<'_> {
             }
             _ => {}
         }
-        Ok(was_attached)
+        Ok(was_attached && !self.owns(&step.key))
     }
 
     /// Requests a sweep of the leases that `steps`, which have just run, have made grow enough.
@@ -89,7 +86,8 @@ impl Applier<'_> {
             {
                 // Stale attachments must not fill the lease.
                 let halfway_to_limit = swept.midpoint(RANGE_DELETE_KEYS_MAX as u64);
-                if attached >= (2 * swept).min(halfway_to_limit).max(SWEPT_ATTACHMENTS_MIN) {
+                let threshold = (2 * swept).min(halfway_to_limit).max(SWEPT_ATTACHMENTS_MIN);
+                if attached >= threshold && attached > swept {
                     self.set_sweep(LeaseId(step.lease), true);
                 }
             }
@@ -99,22 +97,28 @@ impl Applier<'_> {
 
     /// Requests a sweep of a lease that is being renewed, if stale attachments may have filled it.
     pub(super) fn sweep_if_full(&mut self, id: LeaseId, lease: &LeaseRecord) {
-        if lease.swept != 0 && lease.attached >= RANGE_DELETE_KEYS_MAX as u64 {
+        let may_have_remote_keys = self.allows_remote_leases() && self.buffer.span != Span::ALL;
+        if may_have_remote_keys && lease.attached >= RANGE_DELETE_KEYS_MAX as u64 {
             self.set_sweep(id, true);
         }
     }
 
+    /// Whether a lease has an attachment in another range.
+    pub(super) fn has_remote_key(&self, id: LeaseId) -> Result<bool> {
+        let mut has_remote_key = false;
+        if self.allows_remote_leases() && self.buffer.span != Span::ALL {
+            self.buffer.visit_records(Family::Lease, attachments_of(id), |record, _| {
+                let attachment = attachment_from_key(&record)?;
+                has_remote_key = matches!(attachment, Attachment::Key(key) if !self.owns(&key));
+                Ok(if has_remote_key { Visit::Stop } else { Visit::Continue })
+            })?;
+        }
+        Ok(has_remote_key)
+    }
+
     /// Marks a lease as ended if it has a remote key. Returns whether it has one.
     pub(super) fn end_if_remote(&mut self, id: LeaseId, lease: &LeaseRecord) -> Result<bool> {
-        if !self.allows_remote_leases() || defect!(REMOTE_KEYS_FORGOTTEN) {
-            return Ok(false);
-        }
-        let mut has_remote_key = false;
-        self.buffer.visit_records(Family::Lease, attachments_of(id), |record, _| {
-            let attachment = attachment_from_key(&record)?;
-            has_remote_key = matches!(attachment, Attachment::Key(key) if !self.owns(&key));
-            Ok(if has_remote_key { Visit::Stop } else { Visit::Continue })
-        })?;
+        let has_remote_key = self.has_remote_key(id)? && !defect!(REMOTE_KEYS_FORGOTTEN);
         if has_remote_key {
             let expires_at_ms = lease.expires_at_ms.min(self.buffer.clock_ms);
             self.set_lease(
@@ -166,7 +170,9 @@ impl Applier<'_> {
             return Err(Refusal::NotReady.into());
         }
         if repair.is_complete && repair.floor > self.backup.repaired_floor {
-            self.backup_mut().repaired_floor = repair.floor;
+            let backup = self.backup_mut();
+            backup.repaired_floor = repair.floor;
+            backup.has_unattached_keys &= repair.floor < backup.repair_floor;
         } else if repair.floor > self.backup.repair_floor {
             self.backup_mut().repair_floor = repair.floor;
         }

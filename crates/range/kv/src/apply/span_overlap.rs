@@ -93,8 +93,8 @@ impl PositionVisitor {
     }
 
     /// Visits the keys, lock names and lease IDs of `operation`. The lease that a key or lock is to
-    /// be attached to does not count: if it is foreign, no other range could serve the operation
-    /// either. A renewal does not count, because each of its leases gets a separate result.
+    /// be attached to does not count, since the range of the key still has the session. A
+    /// renewal does not count, because each of its leases gets a separate result.
     fn operation(&mut self, operation: &Operation) {
         match operation {
             Operation::Put(put) => self.key(&put.key),

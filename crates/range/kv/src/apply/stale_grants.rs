@@ -30,10 +30,12 @@ use super::{Applier, OpResult};
 use crate::command::{ConfirmLeases, DigestLeases};
 use crate::records::{Attachment, LeaseRecord, attachment_from_key, attachments_of, decode_record};
 use crate::write_buffer::Visit;
-use crate::{LeaseDigest, Outcome, Result};
+use crate::{LeaseDigest, Outcome, Refusal, Result};
 
 /// A page of digests ends once its leases and their attachments reach this number.
 const PAGE_RECORDS: u64 = 2_000;
+/// A digest cannot cover the keys of other ranges, so no lease of the keyspace may continue.
+const REMOTE_KEYS: Refusal = Refusal::Malformed { what: "a lease has keys in other ranges" };
 
 // `Applier` is the state of a range (one shard) while a batch of log entries is applied. An
 // `OpResult` fails with a `Refusal` for the client, or with a storage error.
@@ -42,21 +44,30 @@ impl Applier<'_> {
     pub(super) fn is_stale(&self, token: u64, lease: LeaseId) -> Result<bool> {
         let generation = match lease.0 {
             0 => Some(token),
+            // A slot is deleted before its lease of another range is gone.
+            _ if self.allows_remote_leases() && !self.owns_lease(lease) => Some(token),
             _ => self.lease(lease)?.map(|record| record.generation),
         };
         Ok(generation.is_none_or(|generation| self.backup.is_stale(generation)))
     }
 
     pub(super) fn digest_leases(&self, digest: &DigestLeases) -> OpResult<Outcome> {
+        if self.backup.has_unattached_keys {
+            return Err(REMOTE_KEYS.into());
+        }
         let (_, start) = attachments_of(LeaseId(digest.after));
         let (_, end) = attachments_of(LeaseId(u64::MAX));
         let mut leases = Vec::new();
-        let mut records = 0;
+        let (mut records, mut has_remote_key) = (0, false);
         self.buffer.visit_records(Family::Lease, (start, end), |key, value| {
             // Attachments have longer keys.
             if let Ok(id) = <[u8; 8]>::try_from(&key[..]) {
                 let id = LeaseId(u64::from_be_bytes(id));
                 let record: LeaseRecord = decode_record("lease", value)?;
+                has_remote_key = record.attached != 0 && self.has_remote_key(id)?;
+                if has_remote_key {
+                    return Ok(Visit::Stop);
+                }
                 let attached = if record.attached == 0 { 0 } else { self.hash_attached(id)? };
                 let is_stale = self.backup.is_stale(record.generation);
                 leases.push(LeaseDigest { id, attached, is_stale });
@@ -64,7 +75,7 @@ impl Applier<'_> {
             }
             Ok(if records < PAGE_RECORDS { Visit::Continue } else { Visit::Stop })
         })?;
-        Ok(Outcome::LeaseDigests(leases))
+        if has_remote_key { Err(REMOTE_KEYS.into()) } else { Ok(Outcome::LeaseDigests(leases)) }
     }
 
     pub(super) fn confirm_leases(&mut self, confirm: &ConfirmLeases) -> OpResult<Outcome> {

@@ -94,6 +94,10 @@ impl Compare {
 pub(super) trait TxnState {
     /// Returns the entry of a key, after the steps so far.
     fn get(&mut self, key: &Bytes) -> OpResult<Option<Entry>>;
+    /// Does the same, but may leave out the value.
+    fn metadata(&mut self, key: &Bytes) -> OpResult<Option<Entry>> {
+        self.get(key)
+    }
     /// Visits the keys of `[start, end)` in order, after the steps so far.
     fn visit(
         &mut self,
@@ -107,16 +111,12 @@ pub(super) trait TxnState {
     fn delete(&mut self, key: &Bytes, is_wanted: bool) -> OpResult<Option<Entry>>;
     /// Adds to a number; returns the sum.
     fn increment(&mut self, increment: &Increment) -> OpResult<i64>;
-    /// Runs a step in the range of its lease; returns whether its key was attached.
+    /// Runs a step in the range of its lease; returns whether its key is a remote attachment.
     fn lease_step(&mut self, _step: &LeaseStep) -> OpResult<bool> {
         Ok(false)
     }
     /// Removes the keys that `steps` will write, if their TTL or lease has already expired.
     fn remove_expired_keys(&mut self, steps: &[TxnStep]) -> OpResult<()>;
-    /// Whether the deletion of an interval skips the keys that later steps put.
-    fn replaces_intervals(&self) -> bool {
-        true
-    }
     /// Handles a wide read whose entries the coordinator of a transaction across ranges fetches
     /// later.
     fn defer(&mut self, _read: &RangeRead) -> OpResult<()> {
@@ -129,6 +129,7 @@ pub(super) trait TxnState {
 impl Applier<'_> {
     pub(super) fn txn(&mut self, txn: &Txn) -> OpResult<Outcome> {
         self.require_config()?;
+        self.check_version(txn)?;
         // A transaction can have a *guard*, the condition that its client still holds a lock.
         self.check_guard(txn)?;
         let savepoint = self.buffer.savepoint();
@@ -142,6 +143,18 @@ impl Applier<'_> {
                 Err(stop)
             }
         }
+    }
+
+    /// Refuses a transaction that needs the next apply version, which the range is about to get.
+    pub(super) fn check_version(&self, txn: &Txn) -> Result<(), Refusal> {
+        let version = self.sessions.apply_version;
+        let has_remote_lease = || {
+            txn.leased_puts().any(|put| put.has_remote_lease)
+                || txn.operations().any(|step| matches!(step, TxnOperation::Lease(_)))
+        };
+        let is_early = version < REPLACING_APPLY_VERSION && txn.replaces_interval()
+            || !self.allows_remote_leases() && has_remote_lease();
+        if is_early { Err(Refusal::NotReady) } else { Ok(()) }
     }
 
     fn run(&mut self, txn: &Txn) -> OpResult<TxnOutcome> {
@@ -413,7 +426,7 @@ impl<'g, G: TxnState> Evaluator<'g, G> {
             LeaseAction::Unbind => {
                 // `defect!` is true only if a test enables the seeded bug of that name.
                 let is_bound = |it: Entry| it.lease.0 == step.lease || defect!(UNBOUND_BLINDLY);
-                self.state.get(&step.key)?.is_some_and(is_bound)
+                self.state.metadata(&step.key)?.is_some_and(is_bound)
                     && self.state.delete(&step.key, false)?.is_some()
             }
             // The other steps that attach the key run concurrently, and may change that result.
@@ -423,7 +436,6 @@ impl<'g, G: TxnState> Evaluator<'g, G> {
     }
 
     fn delete_range(&mut self, delete: &DeleteRange, later: &[TxnStep]) -> OpResult<TxnResult> {
-        let later = if self.state.replaces_intervals() { later } else { &[] };
         let replaced: BTreeSet<&Bytes> = replaced_keys(later).collect();
         let keys_max = if self.rules.is_legacy { RANGE_DELETE_KEYS_MAX } else { self.keys_left };
         let mut to_delete = Vec::new();
@@ -457,7 +469,10 @@ impl<'g, G: TxnState> Evaluator<'g, G> {
             return Ok(self.digest(compare, expected.count)? == expected);
         }
         if compare.end.is_empty() {
-            let entry = self.state.get(&compare.key)?;
+            let entry = match target {
+                CompareTarget::Value(_) => self.state.get(&compare.key)?,
+                _ => self.state.metadata(&compare.key)?,
+            };
             return Ok(compares(target, comparison, entry.as_ref()));
         }
         let (mut holds, mut seen) = (true, 0);
@@ -585,12 +600,13 @@ impl TxnState for WritableState<'_, '_> {
         Ok(())
     }
 
-    fn lease_step(&mut self, step: &LeaseStep) -> OpResult<bool> {
-        self.applier.lease_step(step, matches!(self.mode, RunMode::Finishing))
+    fn metadata(&mut self, key: &Bytes) -> OpResult<Option<Entry>> {
+        self.applier.check_owned(key)?;
+        Ok(self.applier.lookup(key)?.visible.map(|version| version.entry))
     }
 
-    fn replaces_intervals(&self) -> bool {
-        self.applier.sessions.apply_version >= REPLACING_APPLY_VERSION
+    fn lease_step(&mut self, step: &LeaseStep) -> OpResult<bool> {
+        self.applier.lease_step(step, matches!(self.mode, RunMode::Finishing))
     }
 
     /// Claims the entries that the read may return, and the next one, which determines `more`.

@@ -7,8 +7,9 @@
 //! The home takes no claims, so an attempt holds a [`Reservation`] there instead. It keeps younger
 //! attempts from claiming the keys that `Decide` will need.
 //!
-//! An attempt *gives way*, and is aborted, if it was wounded, if the range is about to split, or if
-//! its compares seem to fail. In the last case, its coordinator checks them without any claim.
+//! An attempt *gives way*, and is aborted, if it was wounded or the range is about to split. It also
+//! does if its compares seem to fail, which its coordinator then checks without any claim. And it
+//! does not wait for a part whose home is unreachable: its claims would spread that outage.
 
 use holdfast_env::defect;
 use holdfast_kv::command::{Attempt, Finish, REPLACING_APPLY_VERSION, Txn};
@@ -46,6 +47,14 @@ impl Replica {
     /// Makes an attempt that this replica coordinates give way, unless it has proposed `Decide`.
     pub fn wound(&self, attempt: u64) {
         self.inner.progress.contention.state.lock().queue.abort(attempt);
+    }
+
+    /// Notes that the part of `attempt` cannot learn its decision, and may remain for long.
+    pub fn note_stuck(&self, attempt: u64) {
+        let mut state = self.inner.progress.contention.state.lock();
+        if self.reader().parts().contains(attempt) {
+            state.queue.stuck.insert(attempt);
+        }
     }
 
     /// Queues `attempt` at its home for the keys of `share`. If it `may_be_refuted` and compares
@@ -200,6 +209,9 @@ impl Waiter<'_> {
                 it.attempt.id != own.attempt
                     && (Some(it.attempt.id) == holder || claims.conflicts(it.claims))
             })?;
+            if self.is_stalled {
+                return Err(ProposeError::GaveWay);
+            }
             if obstacle.is_none_or(|attempt| own.precedes(attempt)) {
                 return Ok(obstacle.is_some());
             }

@@ -64,6 +64,8 @@ pub(super) struct Queue {
     awaited: BTreeMap<Obstacle, Arc<Semaphore>>,
     /// The attempts that were wounded, with the time from which that is repeated.
     wounded: BTreeMap<u64, Deadline>,
+    /// The attempts whose parts are *stuck*, because their home is unreachable.
+    pub stuck: BTreeSet<u64>,
     /// The latest attempts that were aborted while they had no part here.
     aborted: VecDeque<u64>,
 }
@@ -72,6 +74,8 @@ struct Request {
     /// The claims that a younger `Prepare` must not conflict with.
     claims: Arc<Claims>,
     bytes: usize,
+    /// Whether it waits for a stuck part. It then holds back no other request.
+    is_stalled: bool,
     /// Notified if the request belongs to an attempt that is aborted.
     abort: Arc<Notify>,
 }
@@ -106,7 +110,8 @@ impl Queue {
             return false;
         }
         self.bytes += bytes;
-        self.requests.insert(rank, Request { claims: claims.clone(), bytes, abort: abort.clone() });
+        let (claims, abort) = (claims.clone(), abort.clone());
+        self.requests.insert(rank, Request { claims, bytes, is_stalled: false, abort });
         true
     }
 
@@ -120,8 +125,12 @@ impl Queue {
 
     /// Returns the youngest of the older requests that conflict with `claims`.
     pub(super) fn ahead_of(&self, rank: Rank, claims: &Claims) -> Option<Rank> {
-        let mut older = self.requests.range(..rank).rev();
+        let mut older = self.requests.range(..rank).rev().filter(|(_, other)| !other.is_stalled);
         older.find(|(_, other)| other.claims.conflicts(claims)).map(|(rank, _)| *rank)
+    }
+
+    pub(super) fn set_stalled(&mut self, rank: Rank, is_stalled: bool) {
+        self.requests.entry(rank).and_modify(|request| request.is_stalled = is_stalled);
     }
 
     /// Whether a read or a write waits for any of `claims`.
@@ -159,6 +168,7 @@ impl Queue {
     /// Wakes the requests that wait for an attempt which is not among `holders` any more.
     pub(super) fn release_attempts(&mut self, holders: &BTreeSet<u64>) {
         self.wounded.retain(|id, _| holders.contains(id));
+        self.stuck.retain(|id| holders.contains(id));
         self.awaited.retain(|obstacle, semaphore| {
             let has_ended = matches!(obstacle, Obstacle::Attempt(id) if !holders.contains(id));
             semaphore.add_permits(usize::from(has_ended));

@@ -44,6 +44,8 @@ pub(super) struct Waiter<'a> {
     permit: Option<OwnedSemaphorePermit>,
     /// The wounds that are sent before it waits, because the state is locked until then.
     wounds: Vec<Resolve>,
+    /// Whether it needs the keys of a part whose home is unreachable.
+    pub(super) is_stalled: bool,
     /// Whether it has waited for any obstacle, and for how long.
     pub(super) has_waited: bool,
     pub(super) waited: Duration,
@@ -82,6 +84,7 @@ impl<'a> Waiter<'a> {
             acquire: None,
             permit: None,
             wounds: Vec::new(),
+            is_stalled: false,
             has_waited: false,
             waited: Duration::ZERO,
         }
@@ -129,6 +132,8 @@ impl<'a> Waiter<'a> {
             .filter(|holder| is_obstacle(&self.claims, *holder))
             .map(|holder| (holder.attempt, holder.home))
             .collect();
+        self.is_stalled = holders.iter().any(|(it, _)| state.queue.stuck.contains(&it.id));
+        state.queue.set_stalled(self.rank, self.is_stalled);
         let Some(&(oldest, _)) = holders.iter().min() else { return Ok(None) };
         self.enter(state)?;
         if self.rank.precedes(oldest) && self.inner.leadership.is_leader() {

@@ -1,5 +1,7 @@
 //! Delays a split that could separate a lease from its keys, or the keys of a transaction.
 //!
+//! This applies to keys only before cluster version 7, and to transactions before version 6.
+//!
 //! An *attachment*, a key or lock that expires with a lease, must be in the same range (shard) as
 //! that lease. Each range owns an interval of 64-bit hashes, and a split halves it. For example, a
 //! lease with the hash `0x21…` has a key with the hash `0x3a…`. A split at `0x30…` would separate

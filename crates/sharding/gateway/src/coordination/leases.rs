@@ -222,14 +222,19 @@ impl CoordinationService {
             .await?
         {
             // The lease has ended, but remains until its keys in other ranges are deleted.
-            (header, kv::Outcome::Lease(ended @ kv::LeaseOutcome { ttl_ms: 1.., .. })) => {
+            (_, kv::Outcome::Lease(ended @ kv::LeaseOutcome { ttl_ms: 1.., .. })) => {
                 let swept = Box::pin(self.transactions.complete_revocation(call, keyspace, id));
-                let stale = swept.await.map_err(|error| ApiError::OutcomeUnknown {
+                let (header, stale) = swept.await.map_err(|error| ApiError::OutcomeUnknown {
                     reason: format!("the lease has ended, but may still have keys: {error}"),
                     deadline: call.deadline.has_passed(),
                 })?;
                 let keys_removed = ended.keys_removed.saturating_sub(stale);
-                let value = kv::LeaseOutcome { ttl_ms: 0, keys_removed, ..ended };
+                let value = kv::LeaseOutcome {
+                    ttl_ms: 0,
+                    keys_removed,
+                    revision: header.revision,
+                    ..ended
+                };
                 Ok(ApiResponse { header, value })
             }
             (header, kv::Outcome::Lease(value)) => Ok(ApiResponse { header, value }),

@@ -34,6 +34,9 @@ impl KvService {
         if let Some(failed) = self.fail_if_in_other_range(call, keyspace, key, range).await? {
             return Ok(failed);
         }
+        if let Some(put) = self.remote_put(keyspace, &operation) {
+            return Box::pin(self.put_remote(call, keyspace, put, session)).await;
+        }
         let at = position(key);
         let continues = |now: RangeId| self.topology.continues(now, range);
         let range_spans = self.topology.ranges_at(keyspace, Some(at))?;

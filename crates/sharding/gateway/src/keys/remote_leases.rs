@@ -53,8 +53,17 @@ impl KvService {
         // The errors of validation are those of a put.
         self.validator.single(call, session, put.clone().into())?;
         let txn = transaction(None, &put.key, put.clone().into());
-        let response = self.transact(call, keyspace, &txn, session).await?;
-        plain_response(response, &put.key, put.return_previous)
+        match (self.transact(call, keyspace, &txn, session).await, session) {
+            // The first attempt was a plain put if it preceded the upgrade, or a change of the
+            // keyspace's settings.
+            (Err(error @ ApiError::SequenceNumberReused), Some(session)) => {
+                let at = Locator::Position { keyspace, position: position(&put.key) };
+                let stored = self.router.stored_result(call, at, session, put.clone().into());
+                let (header, value) = Box::pin(stored).await?.ok_or(error)?;
+                Ok(ApiResponse { header, value })
+            }
+            (response, _) => plain_response(response?, &put.key, put.return_previous),
+        }
     }
 
     /// Runs a batch that has such puts. The items of their keys run one by one, in their order.

@@ -30,6 +30,7 @@ use holdfast_runtime::stall_point;
 use super::{KvService, SpanPoints};
 use crate::merge::{Cursor, MergingScan, PageBuilder, replaced};
 use crate::query::UnchangedQuery;
+use crate::router::RetryBackoff;
 use crate::transactions::{CONTENTION_VERSION, TRANSACTIONS_VERSION};
 use crate::types::{ApiError, CallContext, HistoryPoint, ReadLevel, Scan, TxnEvent, level_name};
 
@@ -154,12 +155,17 @@ impl KvService {
         let home = position(&read.start);
         let txn = Txn { success: vec![TxnOperation::Range(read).into()], ..Txn::default() };
         let call = &CallContext { direct: false, ..call.clone() };
-        let ran = self.transactions.submit(call, keyspace, &txn, home, None).await;
-        // The transaction writes nothing, so its outcome does not matter.
-        let ran = ran.map_err(|error| match error.is_unknown() {
-            true => ApiError::NoQuorum(format!("the snapshot was interrupted ({error})")),
-            false => error,
-        })?;
+        let mut retries = RetryBackoff::new(call.deadline);
+        let ran = loop {
+            match self.transactions.submit(call, keyspace, &txn, home, None).await {
+                // The transaction writes nothing, so it can be repeated whatever its outcome.
+                Err(error) if error.is_unknown() => {
+                    let error = ApiError::NoQuorum("the snapshot was interrupted".into());
+                    self.router.back_off_or_fail(call, &mut retries, error).await?;
+                }
+                ran => break ran?,
+            }
+        };
         let kv::Outcome::Txn(outcome) = &ran.value else {
             return Err(ApiError::unexpected("snapshot", &ran.value));
         };

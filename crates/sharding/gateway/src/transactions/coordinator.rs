@@ -42,9 +42,9 @@ use crate::types::{ApiError, ApiResponse, CallContext, SessionTag};
 /// doubles with each attempt that fails for that reason.
 const PROBE_WAIT: Backoff = Backoff::new(Duration::from_secs(1), Duration::MAX);
 /// The pauses after an attempt has given way. It keeps its age, and so its place in every queue,
-/// but it may have given way to a split, or to a lease that is about to end.
+/// but it may have given way to a split, to a lease that is about to end, or to an outage.
 const CONFLICT_PAUSE: Backoff =
-    Backoff::new(Duration::from_millis(1), Duration::from_millis(100)).immediate_first();
+    Backoff::new(Duration::from_millis(1), Duration::from_millis(250)).immediate_first();
 /// Number of atomic reads that may fail to refute a request before it takes its turn regardless.
 const REFUTATIONS_MAX: usize = 3;
 
@@ -137,7 +137,9 @@ impl TxnService {
             reads_all_ranges,
             replica,
             home,
-            age_ms: self.memory.age_of(session).unwrap_or_else(|| millis(self.clock.wall())),
+            age_ms: self.memory.age_of(session).unwrap_or_else(|| {
+                millis(self.topology.local.agreed_wall().unwrap_or_else(|| self.clock.wall()))
+            }),
         });
         let rates = self.router.rates();
         let Some(budget) = rates.budget(range, &request.call.identity) else {
@@ -196,7 +198,7 @@ impl TxnService {
                 continue;
             } else if std::mem::take(&mut is_in_doubt) && plan.may_be_refuted {
                 refutations -= 1;
-                match Box::pin(self.refute(request, &plan)).await {
+                match Box::pin(self.refute(request, &plan, &mut refutations)).await {
                     Ok(Some(response)) => return Ok(Verdict::Refuted(response)),
                     Ok(None) => continue,
                     Err(error) => Err(error.into()),

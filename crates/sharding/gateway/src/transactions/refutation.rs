@@ -37,6 +37,7 @@ impl TxnService {
         &self,
         request: &TxnRequest,
         plan: &AttemptPlan,
+        refutations_left: &mut usize,
     ) -> Result<Option<ApiResponse<kv::Outcome>>, ApiError> {
         let TxnRequest { call, txn, keyspace, session, payload, replica, .. } = request;
         let (guard, compares) = txn.compares.split_at(usize::from(txn.guard().is_some()));
@@ -76,6 +77,7 @@ impl TxnService {
         };
         // Only the votes of an ordinary attempt prove that the first one has finished everywhere.
         if recorded.across.is_none_or(|across| across.is_duplicate) {
+            *refutations_left = 0;
             return Ok(None);
         }
         // `sometimes!` records for tests that this case was reached.

@@ -12,6 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
+use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +26,7 @@ use holdfast_model::{KeyspaceId, LeaseId, RangeId};
 use holdfast_replica::Replica;
 use holdfast_runtime::{sleep, stall_point, timeout};
 
+use super::sweeps::SWEEP_RETRY;
 use super::{TxnService, system_call};
 use crate::router::CoordinatorResult;
 use crate::topology::Locator;
@@ -42,8 +44,6 @@ const REQUEST_WAIT_MAX: Duration = Duration::from_secs(10);
 const FORGOTTEN_MAX: usize = 16_384;
 /// Maximum number of leases that a resolver sweeps concurrently.
 const SWEEPS_MAX: usize = 256;
-/// Pause after a sweep or a repair has failed.
-const SWEEP_RETRY: Duration = Duration::from_secs(1);
 
 /// A part of a transaction that the leader of its range has failed to resolve.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,6 +84,31 @@ enum Job {
 struct Progress {
     age: Duration,
     failure: Option<BlockedTransaction>,
+}
+
+/// Chooses the leases to sweep in rotation, so that those which fail cannot starve the others.
+#[derive(Default)]
+struct SweepOrder {
+    /// The leases that needed a sweep in the previous round. A revocation thus has one round in
+    /// which to sweep its lease itself.
+    known: Arc<BTreeSet<LeaseId>>,
+    /// The lease whose sweep was started last.
+    last: u64,
+}
+
+impl SweepOrder {
+    /// Returns the sweeps to start in this round, beside the jobs that have `started`.
+    fn next(&mut self, replica: &Replica, started: &BTreeSet<Job>) -> Vec<Job> {
+        let known = std::mem::replace(&mut self.known, replica.reader().sweeps());
+        let running = started.iter().filter(|job| matches!(job, Job::Sweep(_))).count();
+        let free = if replica.reader().is_suspended() { 0 } else { SWEEPS_MAX - running };
+        let last = LeaseId(self.last);
+        let rotation = known.range((Excluded(last), Unbounded)).chain(known.range(..=last));
+        let is_due = |id: &LeaseId| self.known.contains(id) && !started.contains(&Job::Sweep(*id));
+        let due: Vec<LeaseId> = rotation.copied().filter(is_due).take(free).collect();
+        self.last = due.last().map_or(self.last, |id| id.0);
+        due.into_iter().map(Job::Sweep).collect()
+    }
 }
 
 impl TxnService {
@@ -138,24 +163,21 @@ impl TxnService {
         let range = replica.options().range;
         let mut needed: BTreeMap<Job, Progress> = BTreeMap::new();
         let (mut started, mut running) = (BTreeSet::new(), FuturesUnordered::new());
+        let mut sweeps = SweepOrder::default();
         while needs_resolver(&replica) {
             let mut before = std::mem::take(&mut needed);
             for job in self.jobs_of(&replica) {
                 let Progress { age, failure } = before.remove(&job).unwrap_or_default();
-                let is_due = match job {
-                    Job::Resolve { .. } => age >= RESOLVE_AFTER,
-                    // A revocation has a round in which to sweep its lease itself.
-                    Job::Sweep(_) => {
-                        let sweeps = started.range(Job::Sweep(LeaseId(0))..);
-                        age >= ROUND && sweeps.count() < SWEEPS_MAX
-                    }
-                    _ => true,
-                };
+                let is_due = age >= RESOLVE_AFTER || !matches!(job, Job::Resolve { .. });
                 if is_due && started.insert(job) {
                     running.push(self.run_job(&replica, job, age));
                 }
                 let failure = failure.map(|failure| BlockedTransaction { age, ..failure });
                 needed.insert(job, Progress { age: age + ROUND, failure });
+            }
+            for job in sweeps.next(&replica, &started) {
+                started.insert(job);
+                running.push(self.run_job(&replica, job, Duration::ZERO));
             }
             let failures = needed.values().filter_map(|progress| progress.failure.as_ref());
             let oldest = failures.max_by_key(|failure| failure.age).cloned();
@@ -185,9 +207,6 @@ impl TxnService {
             } else if !self.running.contains(attempt) {
                 jobs.insert(Job::Finish { attempt });
             }
-        }
-        if !replica.reader().is_suspended() {
-            jobs.extend(replica.reader().sweeps().iter().copied().map(Job::Sweep));
         }
         jobs.extend(replica.reader().repair_due().map(|floor| Job::Repair { floor }));
         jobs
@@ -258,9 +277,17 @@ impl TxnService {
         stall_point("part asks its home").await;
         let response =
             self.send_to_coordinator(&system_call(wait), home, &kv::Command::single(resolve)).await;
-        let kv::Outcome::Resolved(branch) = response.map_err(|error| error.to_string())?.value
-        else {
-            return Err("its coordinator has not decided yet".into());
+        let parts = replica.reader().parts();
+        let is_snapshot = parts.get(resolve.attempt).is_some_and(|it| it.share.txn.is_snapshot());
+        let branch = match response.map(|response| response.value) {
+            Ok(kv::Outcome::Resolved(branch)) => branch,
+            Ok(_) => return Err("its coordinator has not decided yet".into()),
+            // A snapshot writes nothing, and its coordinator notices that the part has ended.
+            Err(_) if is_snapshot => None,
+            Err(error) => {
+                replica.note_stuck(resolve.attempt);
+                return Err(error.to_string());
+            }
         };
         sometimes!(TXN_RESOLVED);
         let finish = kv::Command::single(Finish { branch, ..finish });

@@ -59,6 +59,10 @@ impl TxnService {
         // `across` has what only transactions across ranges report: the bases, the revision of each
         // step, and each range's revision and time afterwards (`points`).
         let bases = home.across.as_ref().map(|across| across.bases.clone()).unwrap_or_default();
+        // The part of a snapshot ends early if it cannot reach the home.
+        if request.txn.is_snapshot() && parts.iter().any(Option::is_none) {
+            return Err(ApiError::NoQuorum("a range has released the keys too early".into()));
+        }
         let mut shares = vec![ShareOutcome::new(&plan.home.share, home)];
         let mut replays = Vec::new();
         for (placed, outcome) in plan.parts.iter().zip(parts) {

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use holdfast_env::{defect, sometimes};
 use holdfast_kv as kv;
@@ -33,7 +34,7 @@ use crate::disk::ReadKind;
 use crate::query::{Query, QueryResult, ReadSpec, ScanQuery, query_limit};
 use crate::router::CoordinatorResult;
 use crate::topology::{Locator, not_hosted};
-use crate::types::{ApiError, ApiResponse, CallContext};
+use crate::types::{ApiError, ApiResponse, CallContext, Header};
 
 /// Maximum number of keys that one transaction deletes or attaches, and that one request reads.
 const PAGE_KEYS: usize = 1_000;
@@ -41,6 +42,8 @@ const PAGE_KEYS: usize = 1_000;
 const PAGE_BYTES: u64 = 1 << 20;
 /// Time limit of each request of a job.
 const REQUEST_WAIT: Duration = Duration::from_secs(10);
+/// Pause after a request of a sweep or a repair has failed.
+pub(super) const SWEEP_RETRY: Duration = Duration::from_secs(1);
 /// Number of leases that a repair handles concurrently.
 const REPAIRS_IN_FLIGHT: usize = 16;
 
@@ -52,19 +55,20 @@ impl TxnService {
         self.topology.local.common_version() >= CONTENTION_VERSION
     }
 
-    /// Has the leader of an ended lease delete its keys now. Returns the number of stale
-    /// attachments that it has found.
+    /// Has the leader of an ended lease delete its keys now. Returns the header of the end, and
+    /// the number of stale attachments that it has found.
     pub(crate) async fn complete_revocation(
         self: &Arc<Self>,
         call: &CallContext,
         keyspace: &str,
         lease: LeaseId,
-    ) -> Result<u64> {
+    ) -> Result<(Header, u64)> {
         let locator = Locator::Position { keyspace, position: lease.position() };
         let command = kv::Command::single(EndSweep { lease: lease.0 });
         let call = system_call(call.deadline.remaining());
-        match self.send_to_coordinator(&call, locator, &command).await?.value {
-            kv::Outcome::Lease(swept) => Ok(swept.keys_removed),
+        let response = self.send_to_coordinator(&call, locator, &command).await?;
+        match response.value {
+            kv::Outcome::Lease(swept) => Ok((response.header, swept.keys_removed)),
             other => Err(ApiError::unexpected("revoke", &other)),
         }
     }
@@ -160,46 +164,60 @@ impl TxnService {
         // Only the ranges that were rolled back know of it, so each range informs the next one.
         let next =
             Locator::PositionByKeyspaceId { keyspace: config.keyspace, position: config.span.end };
-        let request = Repair { floor, is_complete: false };
-        self.execute(&system_call(REQUEST_WAIT), next, request.into()).await?;
-        // `defect!` is true only if a test enables the seeded bug of that name.
-        if !defect!(NO_REPAIR) {
-            self.repair_keys(replica).await?;
+        let inform = async {
+            let request = Repair { floor, is_complete: false };
+            while self.execute(&system_call(REQUEST_WAIT), next, request.into()).await.is_err() {
+                sleep(SWEEP_RETRY).await;
+            }
+        };
+        let repair = async {
+            self.repair_keys(&config).await;
             // A transaction that had the vote of a lease's range before it was rolled back can
             // still store its key, until its deadline.
             sleep(REQUEST_DEADLINE_MAX).await;
-            self.repair_keys(replica).await?;
-        }
+            self.repair_keys(&config).await;
+        };
+        join(inform, repair).await;
         let complete = kv::Command::single(Repair { floor, is_complete: true });
-        let complete = complete.planned_for(config.epoch);
         self.router.propose_at(replica, &system_call(REQUEST_WAIT), complete).await.map(drop)
     }
 
-    async fn repair_keys(self: &Arc<Self>, replica: &Replica) -> Result<()> {
-        let config = config_of(replica)?;
-        let mut next = Some(Bytes::new());
-        while let Some(start) = next {
-            let (limit, bytes_max) = (query_limit(PAGE_KEYS), PAGE_BYTES);
-            let scan = ScanQuery { start, limit, bytes_max, keys_only: true, ..<_>::default() };
-            let spec = ReadSpec { passed_rate_limit: true, is_multi_range: true, ..<_>::default() };
-            let (call, locator) = (system_call(REQUEST_WAIT), Locator::Id(config.range));
-            let page =
-                match self.router.read(&call, locator, &spec, &Query::Scan(scan)).await?.reply {
-                    QueryResult::Page(page) => page,
-                    other => return Err(ApiError::unexpected("scan", &other)),
-                };
-            next = page.resume;
-            let mut by_lease: BTreeMap<LeaseId, Vec<Bytes>> = BTreeMap::new();
-            for kv::Entry { key, lease, .. } in page.entries {
-                if lease.0 != 0 && !config.span.contains(lease.position()) {
-                    by_lease.entry(lease).or_default().push(key);
-                }
+    /// Checks all keys of the range once. It retries each page until the resolver stops.
+    async fn repair_keys(self: &Arc<Self>, config: &kv::RangeConfig) {
+        // `defect!` is true only if a test enables the seeded bug of that name.
+        let mut next = (!defect!(NO_REPAIR)).then(Bytes::new);
+        while let Some(start) = next.clone() {
+            match self.repair_page(config, start).await {
+                Ok(resume) => next = resume,
+                Err(_) => sleep(SWEEP_RETRY).await,
             }
-            let repairs: Vec<_> =
-                by_lease.into_iter().map(|(id, keys)| self.reattach(&config, id, keys)).collect();
-            stream::iter(repairs).buffer_unordered(REPAIRS_IN_FLIGHT).try_collect::<()>().await?;
         }
-        Ok(())
+    }
+
+    /// Returns the start of the next page.
+    async fn repair_page(
+        self: &Arc<Self>,
+        config: &kv::RangeConfig,
+        start: Bytes,
+    ) -> Result<Option<Bytes>> {
+        let (limit, bytes_max) = (query_limit(PAGE_KEYS), PAGE_BYTES);
+        let scan = ScanQuery { start, limit, bytes_max, keys_only: true, ..<_>::default() };
+        let spec = ReadSpec { passed_rate_limit: true, is_multi_range: true, ..<_>::default() };
+        let (call, locator) = (system_call(REQUEST_WAIT), Locator::Id(config.range));
+        let page = match self.router.read(&call, locator, &spec, &Query::Scan(scan)).await?.reply {
+            QueryResult::Page(page) => page,
+            other => return Err(ApiError::unexpected("scan", &other)),
+        };
+        let mut by_lease: BTreeMap<LeaseId, Vec<Bytes>> = BTreeMap::new();
+        for kv::Entry { key, lease, .. } in page.entries {
+            if lease.0 != 0 && !config.span.contains(lease.position()) {
+                by_lease.entry(lease).or_default().push(key);
+            }
+        }
+        let repairs: Vec<_> =
+            by_lease.into_iter().map(|(id, keys)| self.reattach(config, id, keys)).collect();
+        stream::iter(repairs).buffer_unordered(REPAIRS_IN_FLIGHT).try_collect::<()>().await?;
+        Ok(page.resume)
     }
 
     /// Attaches `keys` to a lease of another range, or deletes them if it has ended.
@@ -251,7 +269,8 @@ impl TxnService {
         lease: LeaseId,
         mut keys: Vec<Bytes>,
     ) -> Result<()> {
-        let call = system_call(REQUEST_WAIT);
+        // The values are read too, and may be long.
+        let call = system_call(REQUEST_DEADLINE_MAX);
         let bound = self.bound_keys(&call, config.keyspace, lease, keys.clone()).await?;
         keys.retain(|key| bound.binary_search(key).is_err());
         for stale in keys.chunks(TRANSACTION_OPERATIONS_MAX) {
