@@ -34,7 +34,7 @@ class GetResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., found: bool = ..., entry: _Optional[_Union[_common_pb2.Entry, _Mapping]] = ..., staleness: _Optional[_Union[_common_pb2.Staleness, _Mapping]] = ...) -> None: ...
 
 class PutRequest(_message.Message):
-    __slots__ = ("keyspace", "key", "value", "ttl_ms", "lease_id", "condition", "return_previous", "session", "direct", "keep_expiry")
+    __slots__ = ("keyspace", "key", "value", "ttl_ms", "lease_id", "condition", "return_previous", "session", "direct", "keep_expiry", "initial_ttl_ms")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
@@ -45,6 +45,7 @@ class PutRequest(_message.Message):
     SESSION_FIELD_NUMBER: _ClassVar[int]
     DIRECT_FIELD_NUMBER: _ClassVar[int]
     KEEP_EXPIRY_FIELD_NUMBER: _ClassVar[int]
+    INITIAL_TTL_MS_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     key: bytes
     value: bytes
@@ -55,7 +56,8 @@ class PutRequest(_message.Message):
     session: _common_pb2.SessionTag
     direct: bool
     keep_expiry: bool
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., lease_id: _Optional[int] = ..., condition: _Optional[_Union[_common_pb2.Condition, _Mapping]] = ..., return_previous: bool = ..., session: _Optional[_Union[_common_pb2.SessionTag, _Mapping]] = ..., direct: bool = ..., keep_expiry: bool = ...) -> None: ...
+    initial_ttl_ms: int
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., lease_id: _Optional[int] = ..., condition: _Optional[_Union[_common_pb2.Condition, _Mapping]] = ..., return_previous: bool = ..., session: _Optional[_Union[_common_pb2.SessionTag, _Mapping]] = ..., direct: bool = ..., keep_expiry: bool = ..., initial_ttl_ms: _Optional[int] = ...) -> None: ...
 
 class PutResponse(_message.Message):
     __slots__ = ("header", "applied", "current", "previous", "revision", "create_revision", "version")
@@ -112,20 +114,22 @@ class DeleteResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., applied: bool = ..., current: _Optional[_Union[_common_pb2.Entry, _Mapping]] = ..., previous: _Optional[_Union[_common_pb2.Entry, _Mapping]] = ..., deleted: _Optional[int] = ..., more: bool = ..., points: _Optional[_Iterable[_Union[_common_pb2.ReadPoint, _Mapping]]] = ...) -> None: ...
 
 class IncrementRequest(_message.Message):
-    __slots__ = ("keyspace", "key", "delta", "ttl_ms", "session", "direct")
+    __slots__ = ("keyspace", "key", "delta", "ttl_ms", "session", "direct", "initial_ttl_ms")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     DELTA_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     SESSION_FIELD_NUMBER: _ClassVar[int]
     DIRECT_FIELD_NUMBER: _ClassVar[int]
+    INITIAL_TTL_MS_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     key: bytes
     delta: int
     ttl_ms: int
     session: _common_pb2.SessionTag
     direct: bool
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., delta: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., session: _Optional[_Union[_common_pb2.SessionTag, _Mapping]] = ..., direct: bool = ...) -> None: ...
+    initial_ttl_ms: int
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., delta: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., session: _Optional[_Union[_common_pb2.SessionTag, _Mapping]] = ..., direct: bool = ..., initial_ttl_ms: _Optional[int] = ...) -> None: ...
 
 class IncrementResponse(_message.Message):
     __slots__ = ("header", "value", "revision")
@@ -138,7 +142,7 @@ class IncrementResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., value: _Optional[int] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class Compare(_message.Message):
-    __slots__ = ("key", "operator", "revision", "create_revision", "version", "value", "lease_id", "exists", "guard")
+    __slots__ = ("key", "operator", "revision", "create_revision", "version", "value", "lease_id", "exists", "guard", "interval")
     class Operator(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         OPERATOR_UNSPECIFIED: _ClassVar[Compare.Operator]
@@ -160,6 +164,7 @@ class Compare(_message.Message):
     LEASE_ID_FIELD_NUMBER: _ClassVar[int]
     EXISTS_FIELD_NUMBER: _ClassVar[int]
     GUARD_FIELD_NUMBER: _ClassVar[int]
+    INTERVAL_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     operator: Compare.Operator
     revision: int
@@ -169,23 +174,42 @@ class Compare(_message.Message):
     lease_id: int
     exists: bool
     guard: _common_pb2.Guard
-    def __init__(self, key: _Optional[bytes] = ..., operator: _Optional[_Union[Compare.Operator, str]] = ..., revision: _Optional[int] = ..., create_revision: _Optional[int] = ..., version: _Optional[int] = ..., value: _Optional[bytes] = ..., lease_id: _Optional[int] = ..., exists: bool = ..., guard: _Optional[_Union[_common_pb2.Guard, _Mapping]] = ...) -> None: ...
+    interval: CompareInterval
+    def __init__(self, key: _Optional[bytes] = ..., operator: _Optional[_Union[Compare.Operator, str]] = ..., revision: _Optional[int] = ..., create_revision: _Optional[int] = ..., version: _Optional[int] = ..., value: _Optional[bytes] = ..., lease_id: _Optional[int] = ..., exists: bool = ..., guard: _Optional[_Union[_common_pb2.Guard, _Mapping]] = ..., interval: _Optional[_Union[CompareInterval, _Mapping]] = ...) -> None: ...
+
+class CompareInterval(_message.Message):
+    __slots__ = ("end", "digest")
+    END_FIELD_NUMBER: _ClassVar[int]
+    DIGEST_FIELD_NUMBER: _ClassVar[int]
+    end: bytes
+    digest: KeysDigest
+    def __init__(self, end: _Optional[bytes] = ..., digest: _Optional[_Union[KeysDigest, _Mapping]] = ...) -> None: ...
+
+class KeysDigest(_message.Message):
+    __slots__ = ("count", "sum")
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    SUM_FIELD_NUMBER: _ClassVar[int]
+    count: int
+    sum: int
+    def __init__(self, count: _Optional[int] = ..., sum: _Optional[int] = ...) -> None: ...
 
 class TxnOperation(_message.Message):
-    __slots__ = ("get", "put", "delete", "increment", "delete_range", "get_range")
+    __slots__ = ("get", "put", "delete", "increment", "delete_range", "get_range", "expiring_increment")
     GET_FIELD_NUMBER: _ClassVar[int]
     PUT_FIELD_NUMBER: _ClassVar[int]
     DELETE_FIELD_NUMBER: _ClassVar[int]
     INCREMENT_FIELD_NUMBER: _ClassVar[int]
     DELETE_RANGE_FIELD_NUMBER: _ClassVar[int]
     GET_RANGE_FIELD_NUMBER: _ClassVar[int]
+    EXPIRING_INCREMENT_FIELD_NUMBER: _ClassVar[int]
     get: TxnGet
     put: TxnPut
     delete: TxnDelete
     increment: TxnIncrement
     delete_range: TxnDeleteRange
     get_range: TxnGetRange
-    def __init__(self, get: _Optional[_Union[TxnGet, _Mapping]] = ..., put: _Optional[_Union[TxnPut, _Mapping]] = ..., delete: _Optional[_Union[TxnDelete, _Mapping]] = ..., increment: _Optional[_Union[TxnIncrement, _Mapping]] = ..., delete_range: _Optional[_Union[TxnDeleteRange, _Mapping]] = ..., get_range: _Optional[_Union[TxnGetRange, _Mapping]] = ...) -> None: ...
+    expiring_increment: TxnExpiringIncrement
+    def __init__(self, get: _Optional[_Union[TxnGet, _Mapping]] = ..., put: _Optional[_Union[TxnPut, _Mapping]] = ..., delete: _Optional[_Union[TxnDelete, _Mapping]] = ..., increment: _Optional[_Union[TxnIncrement, _Mapping]] = ..., delete_range: _Optional[_Union[TxnDeleteRange, _Mapping]] = ..., get_range: _Optional[_Union[TxnGetRange, _Mapping]] = ..., expiring_increment: _Optional[_Union[TxnExpiringIncrement, _Mapping]] = ...) -> None: ...
 
 class TxnGetRange(_message.Message):
     __slots__ = ("start", "end", "limit")
@@ -216,20 +240,22 @@ class TxnGet(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., limit: _Optional[int] = ...) -> None: ...
 
 class TxnPut(_message.Message):
-    __slots__ = ("key", "value", "ttl_ms", "lease_id", "return_previous", "keep_expiry")
+    __slots__ = ("key", "value", "ttl_ms", "lease_id", "return_previous", "keep_expiry", "initial_ttl_ms")
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     LEASE_ID_FIELD_NUMBER: _ClassVar[int]
     RETURN_PREVIOUS_FIELD_NUMBER: _ClassVar[int]
     KEEP_EXPIRY_FIELD_NUMBER: _ClassVar[int]
+    INITIAL_TTL_MS_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     value: bytes
     ttl_ms: int
     lease_id: int
     return_previous: bool
     keep_expiry: bool
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., lease_id: _Optional[int] = ..., return_previous: bool = ..., keep_expiry: bool = ...) -> None: ...
+    initial_ttl_ms: int
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., lease_id: _Optional[int] = ..., return_previous: bool = ..., keep_expiry: bool = ..., initial_ttl_ms: _Optional[int] = ...) -> None: ...
 
 class TxnDelete(_message.Message):
     __slots__ = ("key", "return_previous")
@@ -246,6 +272,18 @@ class TxnIncrement(_message.Message):
     key: bytes
     delta: int
     def __init__(self, key: _Optional[bytes] = ..., delta: _Optional[int] = ...) -> None: ...
+
+class TxnExpiringIncrement(_message.Message):
+    __slots__ = ("key", "delta", "ttl_ms", "initial_ttl_ms")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    DELTA_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    INITIAL_TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    delta: int
+    ttl_ms: int
+    initial_ttl_ms: int
+    def __init__(self, key: _Optional[bytes] = ..., delta: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., initial_ttl_ms: _Optional[int] = ...) -> None: ...
 
 class TxnRequest(_message.Message):
     __slots__ = ("keyspace", "compares", "success", "failure", "session", "direct")
@@ -264,18 +302,20 @@ class TxnRequest(_message.Message):
     def __init__(self, keyspace: _Optional[str] = ..., compares: _Optional[_Iterable[_Union[Compare, _Mapping]]] = ..., success: _Optional[_Iterable[_Union[TxnOperation, _Mapping]]] = ..., failure: _Optional[_Iterable[_Union[TxnOperation, _Mapping]]] = ..., session: _Optional[_Union[_common_pb2.SessionTag, _Mapping]] = ..., direct: bool = ...) -> None: ...
 
 class TxnResult(_message.Message):
-    __slots__ = ("entries", "count", "value", "more", "revision")
+    __slots__ = ("entries", "count", "value", "more", "revision", "digest")
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     COUNT_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
+    DIGEST_FIELD_NUMBER: _ClassVar[int]
     entries: _containers.RepeatedCompositeFieldContainer[_common_pb2.Entry]
     count: int
     value: int
     more: bool
     revision: int
-    def __init__(self, entries: _Optional[_Iterable[_Union[_common_pb2.Entry, _Mapping]]] = ..., count: _Optional[int] = ..., value: _Optional[int] = ..., more: bool = ..., revision: _Optional[int] = ...) -> None: ...
+    digest: KeysDigest
+    def __init__(self, entries: _Optional[_Iterable[_Union[_common_pb2.Entry, _Mapping]]] = ..., count: _Optional[int] = ..., value: _Optional[int] = ..., more: bool = ..., revision: _Optional[int] = ..., digest: _Optional[_Union[KeysDigest, _Mapping]] = ...) -> None: ...
 
 class TxnResponse(_message.Message):
     __slots__ = ("header", "succeeded", "results", "revision", "points", "unchanged_range_ids")
@@ -334,18 +374,20 @@ class BatchGetResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.Header, _Mapping]] = ..., items: _Optional[_Iterable[_Union[BatchGetItem, _Mapping]]] = ...) -> None: ...
 
 class BatchWriteItem(_message.Message):
-    __slots__ = ("put", "delete", "increment", "condition", "seq")
+    __slots__ = ("put", "delete", "increment", "expiring_increment", "condition", "seq")
     PUT_FIELD_NUMBER: _ClassVar[int]
     DELETE_FIELD_NUMBER: _ClassVar[int]
     INCREMENT_FIELD_NUMBER: _ClassVar[int]
+    EXPIRING_INCREMENT_FIELD_NUMBER: _ClassVar[int]
     CONDITION_FIELD_NUMBER: _ClassVar[int]
     SEQ_FIELD_NUMBER: _ClassVar[int]
     put: TxnPut
     delete: TxnDelete
     increment: TxnIncrement
+    expiring_increment: TxnExpiringIncrement
     condition: _common_pb2.Condition
     seq: int
-    def __init__(self, put: _Optional[_Union[TxnPut, _Mapping]] = ..., delete: _Optional[_Union[TxnDelete, _Mapping]] = ..., increment: _Optional[_Union[TxnIncrement, _Mapping]] = ..., condition: _Optional[_Union[_common_pb2.Condition, _Mapping]] = ..., seq: _Optional[int] = ...) -> None: ...
+    def __init__(self, put: _Optional[_Union[TxnPut, _Mapping]] = ..., delete: _Optional[_Union[TxnDelete, _Mapping]] = ..., increment: _Optional[_Union[TxnIncrement, _Mapping]] = ..., expiring_increment: _Optional[_Union[TxnExpiringIncrement, _Mapping]] = ..., condition: _Optional[_Union[_common_pb2.Condition, _Mapping]] = ..., seq: _Optional[int] = ...) -> None: ...
 
 class BatchWriteRequest(_message.Message):
     __slots__ = ("keyspace", "items", "session", "direct")
