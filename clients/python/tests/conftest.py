@@ -54,6 +54,24 @@ def either(cluster, flavor):
         yield db
 
 
+@pytest.fixture(scope="session")
+def keyspace(cluster):
+    cluster.cli("keyspace", "create", "wide", "--ranges", 4, "--splits", "auto", "--timeout", "60s")
+    return "wide"
+
+
+@pytest.fixture
+def wide(db, keyspace):
+    """A client of a keyspace with several ranges."""
+    return db.with_keyspace(keyspace)
+
+
+@pytest.fixture
+def either_wide(either, keyspace):
+    """A client of a keyspace with several ranges, of each flavor."""
+    return either.with_keyspace(keyspace)
+
+
 @pytest.fixture
 def name():
     """A name that no other test uses."""

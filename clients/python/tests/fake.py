@@ -86,6 +86,7 @@ class Fake(grpc.GenericRpcHandler):
                 _encode,
             )
         handlers = {
+            "Kv/Get": (kv.GetRequest, lambda _: kv.GetResponse()),
             "Kv/Increment": (kv.IncrementRequest, self._increment),
             "Kv/BatchWrite": (kv.BatchWriteRequest, self._batch),
             "Kv/BatchGet": (kv.BatchGetRequest, self._batch_get),
@@ -125,7 +126,12 @@ class Fake(grpc.GenericRpcHandler):
 
     def _stream(self, method, request, context):
         self.requests[method].append(request)
-        yield from self.streams.popleft()
+        for item in self.streams.popleft():
+            # A function blocks the stream, for example until the test sets an event.
+            if callable(item):
+                item()
+            else:
+                yield item
         context.abort(grpc.StatusCode.UNAVAILABLE, "connection reset")
 
     def _header(self, key):

@@ -239,7 +239,7 @@ async def test_late_read_does_not_hide_the_unknown_outcome_of_a_commit(connect, 
         if steps == [holdfast.Get(b"late")]:
             await is_committed.wait()
         response = await txn(context, compares, steps, *rest)
-        if isinstance(steps[0], holdfast.Increment) and not is_committed.is_set():
+        if isinstance(steps[0], holdfast.Put) and not is_committed.is_set():
             is_committed.set()
             await asyncio.gather(*reads, return_exceptions=True)
             raise holdfast.OutcomeUnknown("no response")

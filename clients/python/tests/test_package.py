@@ -9,7 +9,7 @@ import pytest
 import generate
 import holdfast
 import holdfast.aio
-from holdfast import Compare, Get, Invalid, Put, TooLarge
+from holdfast import Compare, ComparePrefix, Get, Increment, Invalid, Put, TooLarge
 
 GUARD = holdfast.Guard.parse("lock.42.00000000deadbeef.6a6f62")
 
@@ -82,7 +82,17 @@ def test_errors_keep_their_details_when_pickled():
         (Invalid, lambda db: db.txn(success=[Put("k", "v", if_absent=True)])),
         (Invalid, lambda db: db.put("k", "v", ttl=5, keep_expiry=True)),
         (Invalid, lambda db: db.put("k", "v", guard=str(GUARD))),
-        (Invalid, lambda db: db.increment("k", ttl=5, guard=GUARD)),
+        (Invalid, lambda db: db.put("k", "v", initial_ttl=0.999)),
+        (Invalid, lambda db: db.put("k", "v", initial_ttl=5, ttl=5)),
+        (Invalid, lambda db: db.put("k", "v", initial_ttl=5, lease=1)),
+        (Invalid, lambda db: db.put("k", "v", initial_ttl=5, keep_expiry=True)),
+        (Invalid, lambda db: db.increment("k", initial_ttl=5, ttl=5)),
+        (Invalid, lambda db: db.batch_write([Increment("k", initial_ttl=0)])),
+        (Invalid, lambda db: db.update("k", bytes, initial_ttl=0)),
+        (Invalid, lambda db: db.transact(lambda tx: tx.increment("k", ttl=0))),
+        (Invalid, lambda db: db.transact(lambda tx: tx.put("k", "v", initial_ttl=0))),
+        (Invalid, lambda db: db.transact(lambda tx: tx.delete_prefix(""))),
+        (Invalid, lambda db: db.txn([ComparePrefix("k", [None])])),
         (Invalid, lambda db: db.delete_prefix("k", guard=GUARD)),
         (Invalid, lambda db: db.election("")),
         (Invalid, lambda db: db.election("}x")),

@@ -6,6 +6,8 @@ import sys
 
 import pytest
 
+from holdfast.v1 import kv_pb2 as kv
+
 FORK = """
 db = holdfast.connect(sys.argv[1])
 db.increment("a")
@@ -51,6 +53,23 @@ async def main():
     assert await db.increment("a") == 2
 
 asyncio.run(main())
+"""
+FORK_WITH_TURN = """
+db = holdfast.connect(sys.argv[1])
+holdfast._turns.Turns.advance_if_stalled = lambda *_: None
+runs = []
+
+def function(_):
+    runs.append(None)
+    if len(runs) == 2:
+        if os.fork() == 0:
+            signal.alarm(40)
+            db.update("a", lambda _: "child")
+            os._exit(0)
+        assert os.wait()[1] == 0
+    return "parent"
+
+db.update("a", function)
 """
 GEVENT = """
 db = holdfast.connect(sys.argv[1], timeout=30)
@@ -100,6 +119,12 @@ def test_forked_child_has_its_own_session_and_none_of_the_locks(fake, program, r
 
 def test_child_of_a_connected_event_loop_gets_an_error_and_does_not_hang(fake):
     run(FORK_IN_LOOP, fake.addresses[0])
+
+
+def test_forked_child_does_not_wait_for_a_turn_of_its_parent(fake):
+    fake.faults["Kv/Put"].append(lambda *_: kv.PutResponse(applied=False))
+    run(FORK_WITH_TURN, fake.addresses[0])
+    assert [put.value for put in fake.requests["Kv/Put"]] == [b"parent", b"child", b"parent"]
 
 
 def test_greenlets_that_wait_do_not_stop_the_renewals(cluster):

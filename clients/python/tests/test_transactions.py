@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from cluster import Cluster
+from cluster import until
 from fake import Fake, refuse
 
 import holdfast
@@ -26,17 +26,6 @@ from holdfast import (
     Transaction,
 )
 from holdfast.v1 import kv_pb2 as kv
-
-
-@pytest.fixture(scope="module")
-def keyspace(cluster: Cluster) -> str:
-    cluster.cli("keyspace", "create", "wide", "--ranges", 4, "--splits", "auto", "--timeout", "60s")
-    return "wide"
-
-
-@pytest.fixture
-def wide(db: Client, keyspace: str) -> Client:
-    return db.with_keyspace(keyspace)
 
 
 def fill(db: Client, prefix: str) -> list[bytes]:
@@ -144,13 +133,13 @@ def test_function_reads_its_writes_and_commits_one_per_key(wide: Client) -> None
         finished.delete("o/a")
 
 
-def test_key_that_cannot_join_a_live_lease_is_told_to_use_a_tag(wide: Client) -> None:
-    with (
-        wide.lease("l/0", ttl=60) as lease,
-        pytest.raises(holdfast.LeaseNotFound, match=r"\{tag\}"),
-    ):
+def test_lease_takes_keys_of_any_range(wide: Client) -> None:
+    with wide.lease("l/0", ttl=60) as lease:
         for number in range(10):
             wide.put(f"l/{number}", "", lease=lease)
+        wide.txn(success=[Put(f"l/txn/{number}", "", lease=lease) for number in range(10)])
+        assert [entry.lease_id for entry in wide.scan("l/")] == [lease.id] * 20
+    until(lambda: not list(wide.scan("l/")))
 
 
 @pytest.mark.parametrize("value", ["", "+1", " 1", "1_0", "9" * 5000, str(2**63 - 1)], ids=len)
@@ -175,7 +164,7 @@ def test_function_runs_again_after_a_conflict_but_not_in_doubt(fake: Fake, clien
 
 def test_conflicts_stop_at_the_timeout(fake: Fake, client: Client) -> None:
     fake.faults["Kv/Txn"] += [lambda *_: kv.TxnResponse()] * 1000
-    with pytest.raises(holdfast.Deadline):
+    with pytest.raises(holdfast.Contention):
         client.transact(lambda tx: tx.get("k"), timeout=0.3)
     assert len(fake.requests["Kv/Txn"]) < 30
 

@@ -10,7 +10,7 @@ from . import _log, _reads, _watch, _writes
 from ._context import Context, Scope
 from ._guard import Guard
 from ._held import BaseLease, Fenced
-from ._operations import Compare, Delete, DeletePrefix, Get, Increment, Put, Step
+from ._operations import Compare, ComparePrefix, Delete, DeletePrefix, Get, Increment, Put, Step
 from ._routes import place_of_read, tag
 from ._types import Data, Entry, LockState, ReadLevel, ReadPoint, Result, TxnResult
 from ._watch import WatchFeed
@@ -80,6 +80,7 @@ class Requests:
         value: Data,
         *,
         ttl: float | None = None,
+        initial_ttl: float | None = None,
         lease: BaseLease | int | None = None,
         keep_expiry: bool = False,
         if_absent: bool = False,
@@ -92,6 +93,7 @@ class Requests:
         """Sets `key`, which expires after `ttl` or with `lease` if one is given.
 
         With `keep_expiry`, the key keeps its TTL or lease, and it is a condition that it exists.
+        With `initial_ttl`, a key that exists keeps them too, and one that is created gets this TTL.
         Raises `ConditionFailed`, with the current entry, if a condition does not hold, and
         `LockLost` if the grant of `guard` is over.
         """
@@ -99,6 +101,7 @@ class Requests:
             key,
             value,
             ttl=ttl,
+            initial_ttl=initial_ttl,
             lease=lease,
             keep_expiry=keep_expiry,
             if_absent=if_absent,
@@ -171,16 +174,21 @@ class Requests:
         delta: int = 1,
         *,
         ttl: float | None = None,
+        initial_ttl: float | None = None,
         guard: Guard | Fenced | None = None,
         timeout: float | None = None,
     ) -> int:
-        """Adds `delta` to the decimal number at `key`, or to 0, and returns the sum."""
-        context, step = self._scope.context(), Increment(key, delta)
-        return await _writes.increment(context, step, ttl, encode.guard_of(guard), timeout)
+        """Adds `delta` to the decimal number at `key`, or to 0, and returns the sum.
+
+        The key keeps its TTL or lease, unless `ttl` replaces it. `initial_ttl` applies only if this
+        creates the key, so later increments do not postpone the expiry.
+        """
+        step = Increment(key, delta, ttl=ttl, initial_ttl=initial_ttl)
+        return await _writes.increment(self._scope.context(), step, encode.guard_of(guard), timeout)
 
     async def txn(
         self,
-        compares: Iterable[Compare] = (),
+        compares: Iterable[Compare | ComparePrefix] = (),
         success: Iterable[Step] = (),
         failure: Iterable[Step] = (),
         *,

@@ -136,11 +136,13 @@ class Client:
     ) -> T:
         """Calls `function`, commits its writes atomically, and returns its result.
 
-        If a key that it has read changes before that, it is called again after a random pause, so
-        it should have no other effects. If it raises an exception, nothing is written. Reads and
-        writes together are limited to 128. `timeout` covers all calls. After `OutcomeUnknown`, the
-        writes were applied once or not at all, and it is not called again. The commit checks
-        `guard`.
+        If a key that it has read changes before that, it is called again, so it should have no
+        other effects. If it raises an exception, nothing is written. Reads and writes together are
+        limited to 128. After `OutcomeUnknown`, the writes were applied once or not at all, and it
+        is not called again. The commit checks `guard`.
+
+        Callers of one client take turns for a contended key. `timeout` covers that wait and all
+        calls. If they leave too little time for a commit, this raises `Contention`.
         """
 
         def call(transaction: _transact.Transaction) -> T:
@@ -153,16 +155,19 @@ class Client:
         key: Data,
         function: Callable[[bytes | None], Data],
         *,
+        initial_ttl: float | None = None,
         guard: Guard | Fenced | None = None,
         timeout: float | None = None,
     ) -> bytes:
         """Replaces the value of `key` by the result of `function`, and returns the new value.
 
         The function gets None if the key does not exist. As with `transact`, it is called again if
-        the key changes meanwhile. The key keeps its TTL or lease.
+        the key changes meanwhile. The key keeps its TTL or lease. If this creates the key, it
+        expires after `initial_ttl`.
         """
         context, key = self._scope.context(), limits.key(key)
-        return run(_transact.update(context, key, function, encode.guard_of(guard), timeout))
+        options = initial_ttl, encode.guard_of(guard), timeout
+        return run(_transact.update(context, key, function, *options))
 
     def watch(
         self,
@@ -205,7 +210,8 @@ class Client:
         """Yields all keys with `prefix` as a sorted list: now, and again after every change.
 
         Each state existed at one moment, and none is older than the one before. States in between
-        may be skipped. The prefix is read again for each, at most every 100 ms.
+        may be skipped, and there is at most one every 100 ms. `Follow.status` reports whether the
+        last one is outdated.
         """
         return Follow(FollowFeed(self._scope.context(), limits.prefix(prefix)))
 
@@ -214,8 +220,8 @@ class Client:
     ) -> Lease:
         """Creates a lease, and renews it until it is revoked. Use it in a `with` statement.
 
-        Keys with the `{tag}` of `key` can be attached. A keyspace with one range that never splits
-        needs no `key`.
+        Any key can be attached. `key` selects the range of the lease, and keys with its `{tag}` are
+        the fastest. A keyspace with one range that never splits needs no `key`.
         """
         return Lease(*run(_lease.acquire(self._scope.context(), key, ttl, timeout)))
 

@@ -34,7 +34,7 @@ def batch_result(item: kv.BatchWriteItem, result: kv.BatchWriteResult) -> Result
         return Result(error=condition_failed(result.current))
     return Result(
         revision=result.revision,
-        value=result.value if item.HasField("increment") else None,
+        value=result.value if _is_increment(item) else None,
         deleted=item.HasField("delete") and result.count > 0,
         previous=optional_entry(result.previous),
     )
@@ -61,10 +61,14 @@ def txn_result(operation: kv.TxnOperation, result: kv.TxnResult, revision: int) 
         return Result(entry=found)
     return Result(
         revision=revision,
-        value=result.value if operation.HasField("increment") else None,
+        value=result.value if _is_increment(operation) else None,
         deleted=operation.HasField("delete") and result.count > 0,
         previous=found,
     )
+
+
+def _is_increment(operation: kv.TxnOperation | kv.BatchWriteItem) -> bool:
+    return operation.HasField("increment") or operation.HasField("expiring_increment")
 
 
 def event(message: kv.WatchEvent, range_id: int) -> Event:

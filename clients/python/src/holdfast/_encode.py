@@ -4,10 +4,12 @@ import math
 from collections.abc import Iterable
 
 from . import _limits as limits
+from ._digest import Digest
 from ._guard import Guard
 from ._held import BaseLease, Fenced
 from ._operations import (
     Compare,
+    ComparePrefix,
     Delete,
     DeletePrefix,
     DeleteRange,
@@ -104,6 +106,12 @@ def put(operation: Put) -> kv.TxnPut:
         value=limits.value(operation.value),
         return_previous=bool(operation.return_previous),
     )
+    if operation.initial_ttl is not None:
+        if operation.ttl is not None or operation.lease is not None or operation.keep_expiry:
+            raise Invalid("initial_ttl cannot be combined with ttl, lease or keep_expiry")
+        # A server that does not know the field rejects this TTL.
+        message.ttl_ms = 0
+        message.initial_ttl_ms = limits.ttl_ms(operation.initial_ttl, "initial_ttl")
     if operation.keep_expiry:
         if operation.ttl is not None or operation.lease is not None:
             raise Invalid("keep_expiry cannot be combined with ttl or lease")
@@ -125,9 +133,17 @@ def delete(operation: Delete) -> kv.TxnDelete:
     return kv.TxnDelete(key=key, return_previous=bool(operation.return_previous))
 
 
-def increment(operation: Increment) -> kv.TxnIncrement:
+def increment(operation: Increment) -> kv.TxnIncrement | kv.TxnExpiringIncrement:
     delta = limits.integer("delta", operation.delta, -(2**63), 2**63 - 1)
-    return kv.TxnIncrement(key=limits.key(operation.key), delta=delta)
+    key = limits.key(operation.key)
+    if operation.initial_ttl is not None:
+        if operation.ttl is not None:
+            raise Invalid("initial_ttl cannot be combined with ttl")
+        initial_ttl_ms = limits.ttl_ms(operation.initial_ttl, "initial_ttl")
+        return kv.TxnExpiringIncrement(key=key, delta=delta, initial_ttl_ms=initial_ttl_ms)
+    if operation.ttl is not None:
+        return kv.TxnExpiringIncrement(key=key, delta=delta, ttl_ms=limits.ttl_ms(operation.ttl))
+    return kv.TxnIncrement(key=key, delta=delta)
 
 
 def batch_item(operation: Put | Delete | Increment) -> kv.BatchWriteItem:
@@ -136,7 +152,9 @@ def batch_item(operation: Put | Delete | Increment) -> kv.BatchWriteItem:
     if isinstance(operation, Delete):
         return kv.BatchWriteItem(delete=delete(operation), condition=condition(operation))
     if isinstance(operation, Increment):
-        return kv.BatchWriteItem(increment=increment(operation))
+        if isinstance(message := increment(operation), kv.TxnIncrement):
+            return kv.BatchWriteItem(increment=message)
+        return kv.BatchWriteItem(expiring_increment=message)
     raise Invalid(f"a batch takes Put, Delete and Increment, got {type(operation).__name__}")
 
 
@@ -150,7 +168,9 @@ def txn_operation(operation: Step) -> kv.TxnOperation:
     if isinstance(operation, Delete):
         return kv.TxnOperation(delete=delete(operation))
     if isinstance(operation, Increment):
-        return kv.TxnOperation(increment=increment(operation))
+        if isinstance(message := increment(operation), kv.TxnIncrement):
+            return kv.TxnOperation(increment=message)
+        return kv.TxnOperation(expiring_increment=message)
     if isinstance(operation, GetRange | GetPrefix):
         start, end = interval(operation)
         limit = limits.integer("limit", operation.limit, 1, 2**32 - 1)
@@ -162,22 +182,37 @@ def txn_operation(operation: Step) -> kv.TxnOperation:
     raise Invalid(f"a transaction takes operations such as Get and Put, got {given}")
 
 
-def interval(operation: GetRange | GetPrefix | DeleteRange | DeletePrefix) -> tuple[bytes, bytes]:
+def interval(
+    operation: GetRange | GetPrefix | DeleteRange | DeletePrefix | ComparePrefix,
+) -> tuple[bytes, bytes]:
     """Returns the start, which is never empty because it may place the session, and the end."""
     if isinstance(operation, GetRange | DeleteRange):
         start = limits.data("start", operation.start, limits.KEY_BYTES_MAX + 1)
         end = limits.data("end", operation.end, limits.KEY_BYTES_MAX + 1)
     else:
-        is_read = isinstance(operation, GetPrefix)
+        is_read = not isinstance(operation, DeletePrefix)
         start = limits.data("prefix", operation.prefix, limits.KEY_BYTES_MAX, may_be_empty=is_read)
-        stem = start.rstrip(b"\xff")
-        end = stem and stem[:-1] + bytes([stem[-1] + 1])
+        end = prefix_end(start)
     return start or _KEY_LOWEST, end
 
 
-def compare(given: Compare) -> kv.Compare:
+def prefix_end(prefix: bytes) -> bytes:
+    """Returns the lowest key above all keys with `prefix`, which is empty if there is none."""
+    stem = prefix.rstrip(b"\xff")
+    return stem and stem[:-1] + bytes([stem[-1] + 1])
+
+
+def interval_compare(start: bytes, end: bytes, digest: Digest) -> kv.Compare:
+    target = kv.CompareInterval(end=end, digest=kv.KeysDigest(count=digest.keys, sum=digest.sum))
+    return kv.Compare(key=start, operator=kv.Compare.OPERATOR_EQUAL, interval=target)
+
+
+def compare(given: Compare | ComparePrefix) -> kv.Compare:
+    if isinstance(given, ComparePrefix):
+        return interval_compare(*interval(given), given._digest)
     if not isinstance(given, Compare):
-        raise Invalid(f"compares must be of type Compare, got {type(given).__name__}")
+        kind = type(given).__name__
+        raise Invalid(f"compares must be of type Compare or ComparePrefix, got {kind}")
     if given.operator not in _OPERATORS:
         raise Invalid(f"operator must be one of {' '.join(_OPERATORS)}, got {given.operator!r}")
     names = (*_COMPARED_NUMBERS, "value", "exists")

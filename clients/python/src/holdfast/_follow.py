@@ -1,76 +1,152 @@
-"""A view of a prefix that never shows half a transaction."""
+"""A view of a prefix that never shows half a transaction.
 
-import math
+Requests are made only on demand, so that a state is as recent as the poll that asked for it. They
+run in the background, so that a poll can time out or be canceled and leave them to the next one.
+"""
 
-from . import _clock, _reads, _watch
+import time
+from dataclasses import dataclass, field
+
+from . import _clock
 from . import _limits as limits
 from ._context import Context
 from ._feed import Feed
-from ._types import Entry
-from ._watch import WatchFeed
-from .errors import Closed, Compacted, Overloaded, Unavailable, WrongCluster
-from .v1 import kv_pb2 as kv
+from ._mirror import Mirror
+from ._runtime import Signal
+from ._types import Entry, FollowStatus
+from .errors import Closed, Compacted, Error, Overloaded, Unavailable, WrongCluster
 
-_SCAN_INTERVAL_MIN = 0.1
+# A poll with a shorter timeout waits this long for the requests that it starts, or `poll(0)` could
+# never return a state at once.
+_REFRESH_WAIT_MIN = 0.25
+_CLOSED_CHECK_INTERVAL = 0.25
+# A watch that takes longer than this to start makes the view suspect.
+_WATCH_START_MAX = 1.0
+_CURRENT = FollowStatus(outdated=False, since=None, error=None)
+
+
+@dataclass
+class _Refresh:
+    """One call of `Mirror.refresh` in the background."""
+
+    finished: Signal
+    started_at: float = field(default_factory=time.time)
+    outcome: list[Entry] | Exception | None = None
+
+    async def run(self, mirror: Mirror, *, is_outdated: bool) -> None:
+        try:
+            self.outcome = await mirror.refresh(is_outdated=is_outdated)
+        except Exception as error:
+            self.outcome = error
+        except BaseException:
+            self.outcome = Unavailable("the background task was canceled")
+            raise
+        finally:
+            self.finished.set()
 
 
 class FollowFeed(Feed):
     def __init__(self, context: Context, prefix: bytes) -> None:
         super().__init__(context)
         self._prefix = prefix
-        self._watch: WatchFeed | None = None
-        # The position of the last state, for as long as no later change is known.
-        self._token = b""
-        self._next_scan = -math.inf
+        self._mirror = Mirror(context, prefix)
+        self._refresh: _Refresh | None = None
+        self._status = FollowStatus(outdated=True, since=time.time(), error=None)
         self._has_state = False
 
+    @property
+    def status(self) -> FollowStatus:
+        status, refresh = self._status, self._refresh
+        if status.outdated or refresh is None:
+            return status
+        error = refresh.outcome if isinstance(refresh.outcome, Error) else None
+        is_slow = time.time() - refresh.started_at > _WATCH_START_MAX
+        if error or (is_slow and not refresh.finished.is_set()):
+            return FollowStatus(outdated=True, since=refresh.started_at, error=error)
+        return status
+
     async def poll(self, timeout: float | None) -> list[Entry] | None:
-        deadline = _clock.now() + limits.wait("timeout", timeout)
-        self._context.transport.check_usable()
+        wait, started_at = limits.wait("timeout", timeout), _clock.now()
+        deadline, extended = started_at + wait, started_at + max(wait, _REFRESH_WAIT_MIN)
+        limit = deadline
         while True:
+            self._check_open()
             try:
-                return await self._scan() if await self._has_changed(deadline) else None
-            except Compacted:
-                pass
-            except (Unavailable, Overloaded) as error:
-                if not self._has_state or isinstance(error, WrongCluster):
+                if (refresh := self._refresh) is None:
+                    if not await self._needs_refresh(deadline):
+                        return None
+                    refresh, limit = self._start_refresh(), extended
+                if not await self._has_finished(refresh, limit):
+                    return None
+                if (state := self._conclude(refresh)) is not None:
+                    return state
+            except Error as error:
+                self._mark_outdated(error)
+                if not self._is_recoverable(error):
                     raise
-            if _clock.now() >= deadline:
+                if _clock.now() >= deadline:
+                    return None
+            if _clock.now() >= extended:
                 return None
 
     def close(self) -> None:
-        super().close()
-        self._stop_watch()
+        if not self._context.transport.is_inherited:
+            self._context.runtime.submit(self._closed.set)
+            self._mirror.close()
 
     def disconnect(self) -> bool:
-        return (watch := self._watch) is not None and watch.disconnect()
+        return self._mirror.disconnect()
 
-    async def _has_changed(self, deadline: float) -> bool:
-        if not self._token:
-            return True
-        try:
-            create = kv.WatchCreate(key=self._prefix, prefix=True, resume_token=self._token)
-            watch = self._watch = self._watch or await _watch.start(self._context, create, None)
-            left = None if deadline == math.inf else max(deadline - _clock.now(), 0)
-            if not self._closed.is_set() and await watch.poll(left) is None:
+    async def _needs_refresh(self, deadline: float) -> bool:
+        if self._mirror.is_watching and not self._status.outdated:
+            if not await self._mirror.wait(max(deadline - _clock.now(), 0)):
                 return False
-        except Exception:
-            self._stop_watch()
-            raise
-        self._stop_watch()
+            self._mark_outdated(self._mirror.interruption)
+        self._check_open()
         return True
 
-    def _stop_watch(self) -> None:
-        self._token = b""
-        watch, self._watch = self._watch, None
-        if watch is not None:
-            watch.close()
+    def _start_refresh(self) -> _Refresh:
+        refresh = _Refresh(self._context.runtime.signal())
+        work = refresh.run(self._mirror, is_outdated=self._status.outdated)
+        try:
+            self._context.runtime.spawn(work, "holdfast-follow")
+            self._refresh = refresh
+        except BaseException:
+            # After the exception of a signal handler, the work may or may not be running.
+            self._mirror.close()
+            self._mirror = Mirror(self._context, self._prefix)
+            self._mark_outdated(None)
+            raise
+        return refresh
 
-    async def _scan(self) -> list[Entry]:
-        if await self._closed.wait(max(self._next_scan - _clock.now(), 0)):
+    async def _has_finished(self, refresh: _Refresh, deadline: float) -> bool:
+        while True:
+            left = max(deadline - _clock.now(), 0)
+            has_finished = await refresh.finished.wait(min(left, _CLOSED_CHECK_INTERVAL))
+            self._check_open()
+            if has_finished or left <= _CLOSED_CHECK_INTERVAL:
+                return has_finished
+
+    def _conclude(self, refresh: _Refresh) -> list[Entry] | None:
+        if isinstance(outcome := refresh.outcome, Exception):
+            self._mark_outdated(outcome if isinstance(outcome, Error) else None)
+            self._refresh = None
+            raise outcome
+        self._has_state |= outcome is not None
+        self._status, self._refresh = _CURRENT, None
+        return outcome
+
+    def _mark_outdated(self, error: Error | None) -> None:
+        known = self.status
+        since = time.time() if known.since is None else known.since
+        self._status = FollowStatus(outdated=True, since=since, error=error or known.error)
+
+    def _is_recoverable(self, error: Error) -> bool:
+        is_outage = isinstance(error, Unavailable | Overloaded)
+        is_hidden = is_outage and self._has_state and not isinstance(error, WrongCluster)
+        return is_hidden or isinstance(error, Compacted)
+
+    def _check_open(self) -> None:
+        self._context.transport.check_usable()
+        if self._closed.is_set():
             raise Closed("the iterator is closed")
-        self._next_scan = _clock.now() + _SCAN_INTERVAL_MIN
-        context = self._context
-        entries, self._token = await _reads.collect(context, self._prefix, None, snapshot=True)
-        self._has_state = True
-        return entries

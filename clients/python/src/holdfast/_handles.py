@@ -18,7 +18,7 @@ from ._guard import Guard
 from ._held import BaseLease, BasePermit, Fenced, Held
 from ._runtime import Work, run
 from ._tenure import Tenure
-from ._types import Data, Entry, Event, EventGroup, Leader, SemaphoreState
+from ._types import Data, Entry, Event, EventGroup, FollowStatus, Leader, SemaphoreState
 from ._watch import WatchFeed
 from .errors import Error, LockHeld
 
@@ -53,6 +53,7 @@ class Transaction:
 
     get = blocking(_transact.Transaction.get)
     get_many = blocking(_transact.Transaction.get_many)
+    scan = blocking(_transact.Transaction.scan)
     increment = blocking(_transact.Transaction.increment)
 
     def put(
@@ -61,6 +62,7 @@ class Transaction:
         value: Data,
         *,
         ttl: float | None = None,
+        initial_ttl: float | None = None,
         lease: BaseLease | int | None = None,
         keep_expiry: bool = False,
     ) -> None:
@@ -68,11 +70,20 @@ class Transaction:
 
         With `keep_expiry`, the commit raises `FailedPrecondition` if the key does not exist.
         """
-        self._core.put(key, value, ttl=ttl, lease=lease, keep_expiry=keep_expiry)
+        self._core.put(
+            key, value, ttl=ttl, initial_ttl=initial_ttl, lease=lease, keep_expiry=keep_expiry
+        )
 
     def delete(self, key: Data) -> None:
         """Deletes `key` if it exists."""
         self._core.delete(key)
+
+    def delete_prefix(self, prefix: Data) -> None:
+        """Deletes the keys with `prefix`, which must not be empty. Later puts replace them.
+
+        It counts as one write. With more than 100,000 keys, the commit raises `Invalid`.
+        """
+        self._core.delete_prefix(prefix)
 
 
 class _Lost(threading.Event):
@@ -252,10 +263,16 @@ class Follow(_Reader[FollowFeed]):
     long as it takes. It remains usable after an error.
     """
 
-    def poll(self, timeout: float | None = None) -> list[Entry] | None:
-        """Returns the next state, or None if there is no change within `timeout`.
+    @property
+    def status(self) -> FollowStatus:
+        """Whether the last state is outdated, as far as reading has shown. Any thread may ask."""
+        return self._feed.status
 
-        Each request may add the client's timeout. Raises `Closed` after `close`.
+    def poll(self, timeout: float | None = None) -> list[Entry] | None:
+        """Returns the next state, or None if there is none within `timeout`; see `status` for why.
+
+        A timeout below 0.25 s is extended to that for requests that this call starts. Those that
+        take longer continue for the next call. Raises `Closed` after `close`.
         """
         return run(self._feed.poll(timeout))
 

@@ -16,6 +16,7 @@ LOCK_NAME_BYTES_MAX = 255
 LOCK_VALUE_BYTES_MAX = 1 << 10
 BATCH_OPERATIONS_MAX = 1000
 TXN_OPERATIONS_MAX = 128
+DIGEST_KEYS_MAX = 100_000
 TTL_MIN = 1
 TTL_MAX = 9_000_000_000
 # A range refuses the ID of an expired session for longer than this, so no retry can run twice.
@@ -82,5 +83,5 @@ def prefix(given: Data) -> bytes:
     return data("prefix", given, KEY_BYTES_MAX)
 
 
-def ttl_ms(given: float) -> int:
-    return math.ceil(seconds("ttl", given, TTL_MIN) * 1000)
+def ttl_ms(given: float, what: str = "ttl") -> int:
+    return math.ceil(seconds(what, given, TTL_MIN) * 1000)

@@ -1,10 +1,14 @@
 """The building blocks of transactions and batches."""
 
+from collections.abc import Iterable
 from dataclasses import KW_ONLY, dataclass
 from typing import Literal
 
+from . import _limits as limits
+from ._digest import Digest
 from ._held import BaseLease
-from ._types import Data
+from ._types import Data, Entry
+from .errors import Invalid
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,6 +26,7 @@ class Put:
     value: Data
     _: KW_ONLY
     ttl: float | None = None
+    initial_ttl: float | None = None
     lease: BaseLease | int | None = None
     keep_expiry: bool = False
     if_absent: bool = False
@@ -47,6 +52,9 @@ class Increment:
 
     key: Data
     delta: int = 1
+    _: KW_ONLY
+    ttl: float | None = None
+    initial_ttl: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +82,7 @@ class DeleteRange:
     """Deletes the keys from `start` up to but excluding `end`, in a transaction.
 
     An empty `end` means no upper bound. With more than 100,000 keys, it raises `Invalid`.
+    It skips the keys that later operations put, so a transaction can replace an interval.
     """
 
     start: Data
@@ -104,3 +113,25 @@ class Compare:
     version: int | None = None
     lease_id: int | None = None
     exists: bool | None = None
+
+
+@dataclass(frozen=True, slots=True, init=False)
+class ComparePrefix:
+    """Holds if the keys with `prefix` are exactly `entries`, at the same revisions.
+
+    Without `entries`, it holds if the prefix is empty. The compares of one transaction can have
+    100,000 entries in total, of which only a digest is sent.
+    """
+
+    prefix: bytes
+    _digest: Digest
+
+    def __init__(self, prefix: Data, entries: Iterable[Entry] = ()) -> None:
+        prefix, entries = limits.prefix(prefix), list(entries)
+        for entry in entries:
+            if not isinstance(entry, Entry):
+                raise Invalid(f"entries must be of type Entry, got {type(entry).__name__}")
+            if not entry.key.startswith(prefix):
+                raise Invalid(f"the key {entry.key!r} does not have the prefix {prefix!r}")
+        object.__setattr__(self, "prefix", prefix)
+        object.__setattr__(self, "_digest", Digest.of(entries))

@@ -76,8 +76,9 @@ class Pages:
         self._endpoint = context.transport.current
         self._stream: Responses[kv.ScanResponse] | None = None
 
-    async def next(self) -> kv.ScanResponse:
-        attempts = self._context.attempts(self._timeout)
+    async def next(self, timeout: float | None = None) -> kv.ScanResponse:
+        """Returns the next page. `timeout` replaces that of the scan for this page."""
+        attempts = self._context.attempts(self._timeout if timeout is None else timeout)
         attempts.start_at(self._endpoint)
         try:
             page = await attempts.run(lambda node: self._receive(node, attempts))

@@ -1,31 +1,30 @@
 """Optimistic writes: a function that runs again if a key that it has read changes."""
 
-import dataclasses
 import math
-import random
 import re
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import closing
+from functools import partial
 from typing import TypeVar
 
-from . import _clock, _writes
+from . import _decode as decode
 from . import _encode as encode
 from . import _limits as limits
+from . import _reads, _writes
+from ._contender import Contender
 from ._context import Context
 from ._guard import Guard
 from ._held import BaseLease
-from ._operations import Compare, Delete, Get, Increment, Put, Step
-from ._types import Data, TxnResult
-from .errors import Closed, ConditionFailed, Deadline, FailedPrecondition, NotANumber
+from ._operations import Get, GetPrefix, Increment, Put, Step
+from ._read_set import ReadSet
+from ._types import Data, Entry, Result, TxnResult
+from ._write_set import INT64, WriteSet
+from .errors import Closed, Compacted, ConditionFailed, NotANumber, TooLarge
 from .v1 import kv_pb2 as kv
 
 T = TypeVar("T")
 
-_PAUSE_MIN = 0.004
-_PAUSE_MAX = 0.5
-# With less time than this, a commit could hardly do more than turn into an unknown outcome.
-_REQUEST_MIN = 0.02
 _NUMBER = re.compile(rb"(-?)0*([0-9]{1,19})")
-_INT64 = range(-(2**63), 2**63)
 
 
 class _Conflict(Exception):
@@ -36,18 +35,19 @@ class Transaction:
     """The reads and writes of one run of the function of `Client.transact`.
 
     All reads show the same moment, and the writes of this run. Writes are sent after it returns,
-    so `put` and `delete` are not awaited.
+    so `put`, `delete` and `delete_prefix` are not awaited.
     """
 
-    def __init__(self, context: Context, guard: Guard | None, deadline: float) -> None:
+    def __init__(self, context: Context, guard: Guard | None, contender: Contender) -> None:
         self._context = context
         self._guard = guard
-        self._deadline = deadline
+        self._contender = contender
         # Each read must confirm all earlier ones, so concurrent reads take turns.
         self._reading = context.runtime.mutex()
-        self._compares: list[Compare] = []
-        self._values: dict[bytes, bytes | None] = {}
-        self._writes: dict[bytes, Put | Delete | Increment] = {}
+        self._reads = ReadSet()
+        self._writes = WriteSet()
+        # The smallest key or prefix of each read, including one that has met a conflict.
+        self._requested: list[bytes] = []
         self._has_conflict = False
         self._is_finished = False
 
@@ -63,16 +63,33 @@ class Transaction:
         await self._reading.acquire(math.inf)
         try:
             self._check_usable()
-            if missing := [key for key in dict.fromkeys(wanted) if key not in self._values]:
-                read = await self._send([Get(key) for key in missing], None)
-                self._has_conflict |= not read.succeeded
-                self._check_usable()
-                for key, entry in zip(missing, (one.entry for one in read.results), strict=True):
-                    self._values.setdefault(key, entry.value if entry else None)
-                    self._compares.append(Compare(key, revision=entry.revision if entry else 0))
+            if missing := [key for key in dict.fromkeys(wanted) if not self._knows(key)]:
+                await self._before_read(missing)
+                results = await self._read(self._reads, [Get(key) for key in missing])
+                for key, result in zip(missing, results, strict=True):
+                    self._reads.add_key(key, result.entry)
         finally:
             self._reading.release()
-        return [self._values[key] for key in wanted]
+        return [(self._writes if self._writes.has_key(k) else self._reads).value(k) for k in wanted]
+
+    async def scan(self, prefix: Data) -> dict[bytes, bytes]:
+        """Returns the keys with `prefix` and their values, in the order of the keys.
+
+        The function runs again if a key with `prefix` is created, changed or deleted meanwhile.
+        A scan counts as one read. It raises `TooLarge` if the scans of a run exceed 100,000 keys.
+        """
+        self._context.runtime.check_caller()
+        self._check_usable()
+        prefix = limits.prefix(prefix)
+        await self._reading.acquire(math.inf)
+        try:
+            self._check_usable()
+            if not (self._reads.has_prefix(prefix) or self._writes.has_prefix(prefix)):
+                await self._before_read([prefix])
+                self._reads = await self._scan(prefix)
+        finally:
+            self._reading.release()
+        return self._writes.apply(prefix, self._reads.values(prefix))
 
     def put(
         self,
@@ -80,6 +97,7 @@ class Transaction:
         value: Data,
         *,
         ttl: float | None = None,
+        initial_ttl: float | None = None,
         lease: BaseLease | int | None = None,
         keep_expiry: bool = False,
     ) -> None:
@@ -88,63 +106,120 @@ class Transaction:
         With `keep_expiry`, the commit raises `FailedPrecondition` if the key does not exist.
         """
         key, value = limits.key(key), limits.value(value)
-        step = Put(key, value, ttl=ttl, lease=lease, keep_expiry=keep_expiry)
-        # Only the last write of a key is sent, so it must account for the earlier one.
-        if keep_expiry and (earlier := self._writes.get(key)) is not None:
+        step = Put(
+            key, value, ttl=ttl, initial_ttl=initial_ttl, lease=lease, keep_expiry=keep_expiry
+        )
+        self._check_usable()
+        if keep_expiry or initial_ttl is not None:
+            # Merging with an earlier write would hide invalid options from the commit.
             encode.put(step)
-            if isinstance(earlier, Delete):
-                raise FailedPrecondition(f"cannot keep the expiry of {key!r}, which was deleted")
-            if isinstance(earlier, Put):
-                step = dataclasses.replace(earlier, value=value)
-            elif Compare(key, revision=0) in self._compares:
-                step = Put(key, value)
-        self._write(step, value)
+        self._writes.put(key, value, step, len(self._reads))
 
     def delete(self, key: Data) -> None:
         """Deletes `key` if it exists."""
-        self._write(Delete(limits.key(key)), None)
-
-    async def increment(self, key: Data, delta: int = 1) -> int:
-        """Reads the decimal number at `key`, or 0, adds `delta`, and returns the sum."""
         key = limits.key(key)
-        total = limits.integer("delta", delta, _INT64[0], _INT64[-1])
-        total += _number(await self.get(key))
-        earlier = self._writes.get(key, Increment(key, 0))
-        if isinstance(earlier, Increment):
-            delta += earlier.delta
-        if total not in _INT64 or delta not in _INT64:
-            raise NotANumber(f"the increment of {key!r} would overflow 64 bits")
-        value = b"%d" % total
-        match earlier:
-            case Increment():
-                # Unlike a put, it keeps the key's TTL and lease.
-                self._write(Increment(key, delta), value)
-            case Put():
-                self._write(dataclasses.replace(earlier, value=value), value)
-            case Delete():
-                self._write(Put(key, value), value)
+        self._check_usable()
+        self._writes.delete(key, len(self._reads))
+
+    def delete_prefix(self, prefix: Data) -> None:
+        """Deletes the keys with `prefix`, which must not be empty. Later puts replace them.
+
+        It counts as one write. With more than 100,000 keys, the commit raises `Invalid`.
+        """
+        prefix = limits.key(prefix, "prefix")
+        self._check_usable()
+        self._writes.delete_prefix(prefix, len(self._reads))
+
+    async def increment(
+        self,
+        key: Data,
+        delta: int = 1,
+        *,
+        ttl: float | None = None,
+        initial_ttl: float | None = None,
+    ) -> int:
+        """Reads the decimal number at `key`, or 0, adds `delta`, and returns the sum.
+
+        The TTLs are those of `Client.increment`.
+        """
+        key = limits.key(key)
+        step = Increment(key, delta, ttl=ttl, initial_ttl=initial_ttl)
+        encode.increment(step)
+        old = await self.get(key)
+        total = _number(old) + delta
+        self._writes.increment(key, total, step, old is not None, len(self._reads))
         return total
 
-    def _write(self, step: Put | Delete | Increment, value: bytes | None) -> None:
+    def _knows(self, key: bytes) -> bool:
+        return self._writes.has_key(key) or self._reads.has_key(key)
+
+    async def _before_read(self, keys: list[bytes]) -> None:
+        self._requested.append(min(keys))
+        await self._contender.before_read(keys, is_first=not self._reads)
         self._check_usable()
-        key = limits.key(step.key)
-        count = len(self._compares) + len(self._writes) + (key not in self._writes)
-        limits.at_most("number of reads and writes", count, limits.TXN_OPERATIONS_MAX)
-        self._writes[key] = step
-        self._values[key] = value
+
+    async def _scan(self, prefix: bytes) -> ReadSet:
+        """Returns the reads with the keys of `prefix`, once all are known to show one moment."""
+        [page] = await self._read(self._reads, [GetPrefix(prefix)])
+        entries = list(page.entries)
+        keys_max = limits.DIGEST_KEYS_MAX - self._reads.count_outside(prefix)
+        if page.more:
+            await self._scan_rest(prefix, entries, keys_max)
+        if len(entries) > keys_max:
+            raise TooLarge(
+                f"with the prefix {prefix!r}, the scans of the transaction exceed the limit of "
+                f"{limits.DIGEST_KEYS_MAX} keys; use a longer prefix",
+                limits.DIGEST_KEYS_MAX,
+            )
+        self._require(self._reads.agrees_with(prefix, entries))
+        reads = self._reads.with_prefix(prefix, entries)
+        if page.more:
+            await self._read(reads, [])
+        return reads
+
+    async def _scan_rest(self, prefix: bytes, entries: list[Entry], keys_max: int) -> None:
+        """Extends `entries`, to at most one key beyond `keys_max`."""
+        if len(entries) > keys_max:
+            return
+        request = kv.ScanRequest(
+            keyspace=self._context.keyspace,
+            start=entries[-1].key + b"\x00" if entries else prefix,
+            end=encode.prefix_end(prefix),
+            limit=keys_max + 1 - len(entries),
+        )
+        with closing(_reads.Pages(self._context, request, None)) as pages:
+            while not pages.is_done:
+                try:
+                    page = await self._contender.read(pages.next)
+                except Compacted:
+                    self._has_conflict = True
+                self._check_usable()
+                entries += map(decode.entry, page.entries)
+
+    async def _read(self, reads: ReadSet, steps: Sequence[Step]) -> tuple[Result, ...]:
+        done = await self._contender.read(partial(self._send, reads, steps, None))
+        self._require(done.succeeded)
+        return done.results
 
     async def _commit(self) -> bool:
         """Returns False after a conflict. A read that is still in flight has no say in that."""
         if self._has_conflict:
             return False
-        steps = list(self._writes.values())
-        # Without writes, the last read has already confirmed all others.
-        return not (steps or self._guard) or (await self._send(steps, self._guard)).succeeded
+        if not (steps := self._writes.steps()) and not self._guard:
+            # The last read has already confirmed all others.
+            return True
+        send = partial(self._send, self._reads, steps, self._guard)
+        return (await self._contender.commit(send)).succeeded
 
-    async def _send(self, steps: Sequence[Step], guard: Guard | None) -> TxnResult:
-        """Runs `steps` if no key that was read has changed."""
-        left = _time_left(self._deadline)
-        return await _writes.txn(self._context, self._compares.copy(), steps, (), guard, left)
+    async def _send(
+        self, reads: ReadSet, steps: Sequence[Step], guard: Guard | None, timeout: float
+    ) -> TxnResult:
+        """Runs `steps` if nothing in `reads` has changed."""
+        return await _writes.txn(self._context, reads.compares(), steps, (), guard, timeout)
+
+    def _require(self, is_unchanged: bool) -> None:
+        self._has_conflict |= not is_unchanged
+        self._check_usable()
 
     def _check_usable(self) -> None:
         if self._is_finished:
@@ -159,69 +234,64 @@ async def transact(
     guard: Guard | None,
     timeout: float | None,
 ) -> T:
-    deadline = context.attempts(timeout).deadline
-    pause = _PAUSE_MIN
-    while True:
-        transaction = Transaction(context, guard, deadline)
-        try:
-            result = await context.runtime.resolve(function(transaction))
-        except Exception:
-            # The function may have turned the conflict into an error of its own.
-            if not transaction._has_conflict:
-                raise
-        finally:
-            transaction._is_finished = True
-        if await transaction._commit():
-            return result
-        pause = await _back_off(context, pause, deadline)
+    with Contender(context, timeout) as contender:
+        while True:
+            transaction = Transaction(context, guard, contender)
+            try:
+                result = await context.runtime.resolve(function(transaction))
+            except Exception:
+                # The function may have turned the conflict into an error of its own.
+                if not transaction._has_conflict:
+                    raise
+            finally:
+                transaction._is_finished = True
+            if await transaction._commit():
+                return result
+            await contender.after_conflict(min(transaction._requested, default=b""))
 
 
 async def update(
     context: Context,
     key: bytes,
     function: Callable[[bytes | None], Data | Awaitable[Data]],
+    initial_ttl: float | None,
     guard: Guard | None,
     timeout: float | None,
 ) -> bytes:
-    deadline = context.attempts(timeout).deadline
+    if initial_ttl is not None:
+        limits.ttl_ms(initial_ttl, "initial_ttl")
     request = kv.GetRequest(keyspace=context.keyspace, key=key)
-    pause = _PAUSE_MIN
-    while True:
-        read = await context.read("Kv/Get", request, kv.GetResponse, key, _time_left(deadline))
-        old = read.entry
-        result: Data = await context.runtime.resolve(function(old.value if read.found else None))
-        value = limits.data("result of the function", result, limits.VALUE_BYTES_MAX)
-        # Without the flag, keys that do not expire can be updated on older servers too.
-        expires = bool(old.lease_id or old.expires_at_ms)
-        revision = old.revision if read.found else None
-        put = Put(key, value, keep_expiry=expires, if_absent=not read.found, if_revision=revision)
-        try:
-            await _writes.put(context, put, guard, _time_left(deadline))
-        except ConditionFailed:
-            pause = await _back_off(context, pause, deadline)
-        else:
-            return value
+    with Contender(context, timeout) as contender:
+        await contender.before_read([key], is_first=True)
+        while True:
+            read = await contender.read(
+                lambda left: context.read("Kv/Get", request, kv.GetResponse, key, left)
+            )
+            old = read.entry.value if read.found else None
+            result: Data = await context.runtime.resolve(function(old))
+            value = limits.data("result of the function", result, limits.VALUE_BYTES_MAX)
+            put = _replacement(key, value, read, initial_ttl)
+            try:
+                await contender.commit(partial(_writes.put, context, put, guard))
+            except ConditionFailed:
+                pass
+            else:
+                return value
+            await contender.after_conflict(key)
 
 
-def _time_left(deadline: float) -> float:
-    if (left := deadline - _clock.now()) < _REQUEST_MIN:
-        raise Deadline("the timeout has passed; nothing was written")
-    return min(left, limits.TIMEOUT_MAX)
-
-
-async def _back_off(context: Context, pause: float, deadline: float) -> float:
-    """Waits after a conflict, and returns the limit of the next pause."""
-    wait = random.uniform(0, pause)
-    if _clock.now() + wait + _REQUEST_MIN >= deadline:
-        raise Deadline("other clients changed the keys until the timeout; nothing was written")
-    await context.transport.closed.wait(wait)
-    return min(pause * 2, _PAUSE_MAX)
+def _replacement(key: bytes, value: bytes, read: kv.GetResponse, initial_ttl: float | None) -> Put:
+    if not read.found:
+        return Put(key, value, ttl=initial_ttl, if_absent=True)
+    # Without the flag, keys that do not expire can be updated on older servers too.
+    expires = bool(read.entry.lease_id or read.entry.expires_at_ms)
+    return Put(key, value, keep_expiry=expires, if_revision=read.entry.revision)
 
 
 def _number(value: bytes | None) -> int:
     """Parses a value as the server does, which accepts less than `int`."""
     if value is None:
         return 0
-    if (parts := _NUMBER.fullmatch(value)) and (number := int(parts[1] + parts[2])) in _INT64:
+    if (parts := _NUMBER.fullmatch(value)) and (number := int(parts[1] + parts[2])) in INT64:
         return number
     raise NotANumber("the value is not a decimal number of 64 bits")

@@ -17,6 +17,7 @@ from ._routes import Place
 from ._runtime import Metadata, Runtime
 from ._session import Sessions
 from ._tokens import Tokens
+from ._turns import Turns
 from .errors import Closed, Overloaded, Unauthenticated
 from .v1 import cluster_pb2 as pb
 from .v1 import common_pb2 as common
@@ -36,6 +37,7 @@ class Transport:
         self.config = config
         self.runtime = runtime
         self.sessions = Sessions()
+        self.turns = Turns()
         self.tokens = Tokens(config.token, runtime)
         self.pin: Metadata = ()
         """The ID of the cluster, once it is known."""

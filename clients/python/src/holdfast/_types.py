@@ -98,6 +98,18 @@ class EventGroup:
     """`Watch.resume_token` after this group. It may repeat groups, but never skips one."""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FollowStatus:
+    """What a `Follow` knows about the last state that it has returned."""
+
+    outdated: bool
+    """Whether there is no state yet, a change was seen but not returned, or requests fail."""
+    since: float | None
+    """The time at which it became outdated, in seconds since the Unix epoch."""
+    error: Error | None
+    """The last error since then."""
+
+
 @dataclass(frozen=True, slots=True)
 class LockState:
     """The state of a lock. Unless it is held, the fields of its holder are empty."""

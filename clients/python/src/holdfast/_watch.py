@@ -12,7 +12,7 @@ from ._context import Context
 from ._failure import Failure
 from ._feed import Feed
 from ._types import Event, EventGroup
-from .errors import Closed, Error, Internal, StreamLost, TooLarge
+from .errors import Closed, Error, Internal, StreamLost, TooLarge, Unavailable
 from .v1 import kv_pb2 as kv
 
 _JOINED_BYTES_MAX = 1 << 30
@@ -40,6 +40,8 @@ class WatchFeed(Feed):
         super().__init__(context)
         self.token = create.resume_token
         """The position after the events that were returned, or an earlier one."""
+        self.interruption: Error | None = None
+        """The last failure of a stream from which the watch can resume."""
         self._stream: Responses[kv.WatchResponse] | None = None
         self._create = create
         self._reader = context.runtime.mutex()
@@ -56,6 +58,29 @@ class WatchFeed(Feed):
         if not (events := await self._take_events(timeout, is_grouped=True)):
             return None
         return EventGroup(tuple(events), events[0].entry.revision, events[0].range_id, self.token)
+
+    async def wait_for_events(self, timeout: float) -> bool:
+        """Returns whether `take_events` has any within `timeout`, for a single reader.
+
+        Unlike `poll`, it does not reconnect, but sets `interruption` and returns False.
+        """
+        deadline = _clock.now() + timeout
+        is_late = False
+        while not self._events:
+            self._context.transport.check_usable()
+            if self._error is not None:
+                raise self._error
+            if self._stream is None:
+                self.interruption = self.interruption or Unavailable("the stream was closed")
+                return False
+            if is_late:
+                return False
+            is_late = not await self._advance(deadline - _clock.now()) and _clock.now() >= deadline
+        return True
+
+    def take_events(self) -> deque[Event]:
+        events, self._events, self.token = self._events, deque(), self._create.resume_token
+        return events
 
     def disconnect(self) -> bool:
         stream, self._stream = self._stream, None
@@ -150,6 +175,7 @@ class WatchFeed(Feed):
         if not failure.is_transient:
             self._error = failure.error
             return
+        self.interruption = failure.error
         if node is not None and not self._closed.is_set():
             _log.events.debug("a watch at %s failed: %s", node.endpoint.address, failure.error)
             self._context.transport.blame(node, failure)

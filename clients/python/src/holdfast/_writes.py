@@ -6,11 +6,22 @@ from . import _decode as decode
 from . import _encode as encode
 from . import _limits as limits
 from . import _once as once
+from . import _versions as versions
 from ._connection import Connection
 from ._context import Context
 from ._failure import Failure
 from ._guard import Guard
-from ._operations import Compare, Delete, Get, GetPrefix, GetRange, Increment, Put, Step
+from ._operations import (
+    Compare,
+    ComparePrefix,
+    Delete,
+    Get,
+    GetPrefix,
+    GetRange,
+    Increment,
+    Put,
+    Step,
+)
 from ._types import Result, TxnResult
 from .errors import Error, Internal, Invalid, OutcomeUnknown
 from .v1 import common_pb2 as common
@@ -26,15 +37,20 @@ async def put(
         key=step.key,
         value=step.value,
         ttl_ms=step.ttl_ms if step.HasField("ttl_ms") else None,
+        initial_ttl_ms=step.initial_ttl_ms,
         lease_id=step.lease_id,
         keep_expiry=step.keep_expiry,
         condition=encode.guarded_condition(operation, guard),
         return_previous=step.return_previous,
     )
     place = guard.name if guard else step.key
-    response = await once.write(
-        context, "Kv/Put", request, kv.PutResponse, place, timeout, is_guarded=bool(guard)
-    )
+    try:
+        response = await once.write(
+            context, "Kv/Put", request, kv.PutResponse, place, timeout, is_guarded=bool(guard)
+        )
+    except Invalid as error:
+        versions.explain(error, [operation])
+        raise
     if not response.applied:
         raise decode.condition_failed(response.current)
     return Result(response.revision, previous=decode.optional_entry(response.previous))
@@ -60,30 +76,27 @@ async def delete(
 
 
 async def increment(
-    context: Context,
-    operation: Increment,
-    ttl: float | None,
-    guard: Guard | None,
-    timeout: float | None,
+    context: Context, operation: Increment, guard: Guard | None, timeout: float | None
 ) -> int:
     if guard is not None:
-        if ttl is not None:
-            raise Invalid("a guarded increment cannot set a ttl; use transact with a put")
         return (await txn(context, (), [operation], (), guard, timeout)).results[0].value or 0
     step = encode.increment(operation)
-    request = kv.IncrementRequest(
-        keyspace=context.keyspace,
-        key=step.key,
-        delta=step.delta,
-        ttl_ms=None if ttl is None else limits.ttl_ms(ttl),
-    )
+    request = kv.IncrementRequest(keyspace=context.keyspace, key=step.key, delta=step.delta)
+    if isinstance(step, kv.TxnExpiringIncrement):
+        # With an initial TTL, the other one is an explicit 0, which older servers reject.
+        request.ttl_ms, request.initial_ttl_ms = step.ttl_ms, step.initial_ttl_ms
     kind = kv.IncrementResponse
-    return (await once.write(context, "Kv/Increment", request, kind, step.key, timeout)).value
+    try:
+        return (await once.write(context, "Kv/Increment", request, kind, step.key, timeout)).value
+    except Invalid as error:
+        if request.initial_ttl_ms:
+            versions.explain(error, [operation])
+        raise
 
 
 async def txn(
     context: Context,
-    compares: Sequence[Compare],
+    compares: Sequence[Compare | ComparePrefix],
     success: Sequence[Step],
     failure: Sequence[Step],
     guard: Guard | None,
@@ -93,6 +106,8 @@ async def txn(
     if count == 0 and guard is None:
         raise Invalid("a transaction must refer to at least one key")
     limits.at_most("number of compares and operations", count, limits.TXN_OPERATIONS_MAX)
+    compared = sum(one._digest.keys for one in compares if isinstance(one, ComparePrefix))
+    limits.at_most("number of entries in the compares", compared, limits.DIGEST_KEYS_MAX)
     request = kv.TxnRequest(
         keyspace=context.keyspace,
         compares=[encode.compare(compare) for compare in compares],
@@ -102,16 +117,20 @@ async def txn(
     if guard is not None:
         request.compares.insert(0, kv.Compare(guard=encode.guard(guard)))
     place = guard.name if guard else _first_key([*compares, *success, *failure])
-    if not all(isinstance(step, Get | GetRange | GetPrefix) for step in (*success, *failure)):
-        response = await once.write(
-            context, "Kv/Txn", request, kv.TxnResponse, place, timeout, is_guarded=bool(guard)
-        )
-    else:
-        response = await context.read("Kv/Txn", request, kv.TxnResponse, place, timeout)
+    try:
+        if not all(isinstance(step, Get | GetRange | GetPrefix) for step in (*success, *failure)):
+            response = await once.write(
+                context, "Kv/Txn", request, kv.TxnResponse, place, timeout, is_guarded=bool(guard)
+            )
+        else:
+            response = await context.read("Kv/Txn", request, kv.TxnResponse, place, timeout)
+    except Invalid as error:
+        versions.explain(error, [*compares, *success, *failure])
+        raise
     return decode.txn(request, response)
 
 
-def _first_key(items: Sequence[Compare | Step]) -> bytes:
+def _first_key(items: Sequence[Compare | ComparePrefix | Step]) -> bytes:
     """Returns the key whose range has the session. An interval counts only without a single key."""
     starts = []
     for item in items:
@@ -151,7 +170,14 @@ async def batch_write(
         ]
 
     places = [limits.key(operation.key) for operation in operations]
-    outcomes = await once.write_all(context, attempts, places, send)
+    try:
+        outcomes = await once.write_all(context, attempts, places, send)
+    except Invalid as error:
+        versions.explain(error, operations)
+        raise
+    for operation, outcome in zip(operations, outcomes, strict=True):
+        if isinstance(outcome, Invalid):
+            versions.explain(outcome, [operation])
     return [
         Result(error=outcome) if isinstance(outcome, Error) else decode.batch_result(item, outcome)
         for item, outcome in zip(items, outcomes, strict=True)

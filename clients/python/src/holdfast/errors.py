@@ -82,7 +82,7 @@ class Unimplemented(Error):
 
 
 class LeaseNotFound(Error):
-    """The lease has expired or never existed, or the key lacks its `{tag}`; see the message."""
+    """The lease has expired, was revoked, or never existed."""
 
 
 class LeaseLost(Error):
@@ -103,6 +103,10 @@ class Unavailable(Error):
 
 class Deadline(Unavailable):
     """The timeout passed before a node served the request."""
+
+
+class Contention(Deadline):
+    """`update` or `transact` lost to other callers until its timeout. Nothing was written."""
 
 
 class TooStale(Unavailable):

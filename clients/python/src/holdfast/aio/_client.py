@@ -124,12 +124,14 @@ class Client(Requests):
         key: Data,
         function: Callable[[bytes | None], Data | Awaitable[Data]],
         *,
+        initial_ttl: float | None = None,
         guard: Guard | Fenced | None = None,
         timeout: float | None = None,
     ) -> bytes:
         """Applies `function`, which may be async, to a value; see `holdfast.Client.update`."""
         context, key = self._scope.context(), limits.key(key)
-        return await _transact.update(context, key, function, encode.guard_of(guard), timeout)
+        options = initial_ttl, encode.guard_of(guard), timeout
+        return await _transact.update(context, key, function, *options)
 
     def watch(
         self,

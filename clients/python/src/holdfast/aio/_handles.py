@@ -14,7 +14,7 @@ from .._follow import FollowFeed
 from .._guard import Guard
 from .._held import BaseLease, BasePermit, Fenced, Held
 from .._tenure import Tenure
-from .._types import Data, Entry, Event, EventGroup, Leader, SemaphoreState
+from .._types import Data, Entry, Event, EventGroup, FollowStatus, Leader, SemaphoreState
 from .._watch import WatchFeed
 from ..errors import Error, LockHeld
 from ._opening import Opening, OpeningFeed
@@ -205,8 +205,13 @@ class _Groups(AsyncIterator[EventGroup]):
 class Follow(_Reader[FollowFeed]):
     """The async form of `holdfast.Follow`, for one task. Canceling a wait loses no change."""
 
+    @property
+    def status(self) -> FollowStatus:
+        """Whether the last state is outdated, as far as reading has shown. Any task may ask."""
+        return self._feed.status
+
     async def poll(self, timeout: float | None = None) -> list[Entry] | None:
-        """Returns the next state, or None if there is no change within `timeout`."""
+        """Returns the next state, or None after `timeout`; see `holdfast.Follow.poll`."""
         return await self._feed.poll(timeout)
 
     async def __anext__(self) -> list[Entry]:
