@@ -20,6 +20,18 @@ class Driver(translation.Driver):
         with self.output:
             print(json.dumps(line), flush=True)
 
+    def adapt(self, function):
+        """Returns an async function that never suspends as one that the client can call."""
+
+        def call(argument):
+            try:
+                function(argument).send(None)
+            except StopIteration as finished:
+                return finished.value
+            raise AssertionError("the function was suspended")
+
+        return call
+
     def work(self, request):
         with contextlib.suppress(StopIteration):
             self.handle(request).send(None)

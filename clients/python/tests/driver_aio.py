@@ -21,6 +21,9 @@ class Driver(translation.Driver):
     def write(self, line):
         print(json.dumps(line), flush=True)
 
+    def adapt(self, function):
+        return function
+
     def start(self, request):
         def finish(task):
             del self.tasks[request["id"]]

@@ -49,6 +49,11 @@ def group_json(group):
     return {"events": list(map(event_json, group.events)), "resume_token": group.resume_token.hex()}
 
 
+def state_json(prefix, state):
+    value = b",".join(entry.key + b"=" + entry.value for entry in state).decode()
+    return {"event": {"type": "state", "key": prefix, "value": value}}
+
+
 def leader_json(leader):
     return {"leader": leader and {"value": leader.value.decode(), "token": leader.token}}
 
@@ -78,9 +83,17 @@ def conditions(request):
     return {f"if_{name}": value for name, value in (request.get("if") or {}).items()}
 
 
+def seconds(request, *names):
+    return {name: (request.get(f"{name}_ms") or 0) / 1000 or None for name in names}
+
+
+def ttls(request):
+    return seconds(request, "ttl", "initial_ttl")
+
+
 def put_options(request):
     return {
-        "ttl": (request.get("ttl_ms") or 0) / 1000 or None,
+        **ttls(request),
         "lease": request.get("lease") or None,
         "keep_expiry": bool(request.get("keep_expiry")),
         **conditions(request),
@@ -88,7 +101,7 @@ def put_options(request):
 
 
 def limit(request):
-    return {"timeout": (request.get("timeout_ms") or 0) / 1000 or None}
+    return seconds(request, "timeout")
 
 
 def guarded(request):
@@ -105,7 +118,7 @@ def step(request):
         case "delete":
             return holdfast.Delete(request["key"], **conditions(request))
         case "increment":
-            return holdfast.Increment(request["key"], request["delta"])
+            return holdfast.Increment(request["key"], request["delta"], **ttls(request))
     raise ValueError(f"unknown step {request['op']!r}")
 
 
@@ -118,6 +131,28 @@ def compare(request):
 
 async def result(value):
     return await value if inspect.isawaitable(value) else value
+
+
+async def run_step(tx, request):
+    match request["op"]:
+        case "get":
+            value = await result(tx.get(request["key"]))
+            return {} if value is None else {"text": value.decode()}
+        case "scan":
+            values = await result(tx.scan(request["prefix"]))
+            return {"pairs": [[key.decode(), value.decode()] for key, value in values.items()]}
+        case "increment":
+            call = tx.increment(request["key"], request["delta"], **ttls(request))
+            return {"value": await result(call)}
+        case "put":
+            tx.put(request["key"], request["value"], **put_options(request))
+        case "delete":
+            tx.delete(request["key"])
+        case "delete_prefix":
+            tx.delete_prefix(request["prefix"])
+        case unknown:
+            raise ValueError(f"unknown step {unknown!r}")
+    return {}
 
 
 async def items(iterable):
@@ -136,7 +171,7 @@ class Aborted(Exception):
 class Driver:
     """With the synchronous client, its coroutines never suspend.
 
-    Subclasses provide `write`, `op_abort` and `op_tasks`.
+    Subclasses provide `write`, `adapt`, `op_abort` and `op_tasks`.
     """
 
     def __init__(self, db, timeout):
@@ -203,13 +238,29 @@ class Driver:
         return result_json(await result(self.db.delete(request["key"], **options)))
 
     async def op_increment(self, request, _):
-        call = self.db.increment(request["key"], request["delta"], **guarded(request))
+        options = ttls(request) | guarded(request)
+        call = self.db.increment(request["key"], request["delta"], **options)
         return {"value": await result(call)}
 
     async def op_update(self, request, _):
-        suffix = request["append"].encode()
-        call = self.db.update(request["key"], lambda old: (old or b"") + suffix, **guarded(request))
-        return {"value": (await result(call)).decode()}
+        def append(old):
+            nonlocal runs
+            runs += 1
+            return (old or b"") + request["append"].encode()
+
+        runs, options = 0, seconds(request, "initial_ttl") | guarded(request)
+        value = await result(self.db.update(request["key"], append, **options))
+        return {"value": value.decode(), "runs": runs}
+
+    async def op_transact(self, request, _):
+        async def run_steps(tx):
+            nonlocal runs
+            runs += 1
+            return [await run_step(tx, one) for one in request.get("steps") or ()]
+
+        runs = 0
+        results = await result(self.db.transact(self.adapt(run_steps), **guarded(request)))
+        return {"results": results, "runs": runs}
 
     async def op_txn(self, request, _):
         call = self.db.txn(
@@ -309,6 +360,11 @@ class Driver:
             opened["lines"] = watch.groups(), group_json
         else:
             opened["lines"] = watch, lambda event: {"event": event_json(event)}
+        return {}
+
+    async def op_follow(self, request, opened):
+        states = await result(self.db.follow(request["prefix"]))
+        opened.update(handle=states, lines=(states, partial(state_json, request["prefix"])))
         return {}
 
     async def op_cancel(self, request, _):
