@@ -39,6 +39,7 @@ class Scene(NamedTuple):
     clients: tuple[Client, ...]
     has_faults: bool = False
     lease_expires: bool = False
+    splitting: tuple[int, ...] = ()  # the ranges that split once; their holds have no time limit
 
 
 class Share(NamedTuple):
@@ -60,6 +61,7 @@ class World(NamedTuple):
     logs: tuple[tuple[int, ...], ...]  # by range: the clients whose commands are in flight
     ranks: tuple[int, ...] = ()  # the clients whose requests have an age, oldest first
     lease: str = "valid"  # then "overdue" and "removed"
+    splits: tuple[str, ...] = ("", "", "")  # by range; then "waiting" and "done"
 
 
 @cache
@@ -68,7 +70,7 @@ def conflict(claims: str, others: str) -> bool:
 
 
 def with_request(s: World, c: int, request: Request) -> World:
-    return World(put(s.requests, c, request), s.logs, s.ranks, s.lease)
+    return World(put(s.requests, c, request), s.logs, s.ranks, s.lease, s.splits)
 
 
 def with_share(s: World, c: int, r: int, share: Share) -> World:
@@ -106,6 +108,7 @@ class Conflicts(Model[World]):
 
     def waiting(self, s: World) -> list[str]:
         names = [name for name, x in zip(self.names, s.requests, strict=True) if x.phase != "idle"]
+        names += [f"the split of range {r}" for r in self.ranges if s.splits[r] == "waiting"]
         return [*names, "the expiry"] if s.lease == "overdue" else names
 
     def steps(self, s: World) -> Iterator[Step]:
@@ -125,6 +128,8 @@ class Conflicts(Model[World]):
                 yield Step(f"range {r} gets a new leader", self.lose_queue(s, r), True)
         if self.scene.lease_expires:
             yield from self.expire_lease(s)
+        for r in self.scene.splitting:
+            yield from self.split(s, r)
 
     def is_prepare(self, c: int, r: int) -> bool:
         return r != self.clients[c].home
@@ -184,7 +189,10 @@ class Conflicts(Model[World]):
         holders = self.holders(s, r, entry)
         if share.refused_by != NOBODY:
             holders.append(share.refused_by)
-        if holders or self.is_behind(s, c, r):
+        awaits_split = self.is_prepare(c, r) and s.splits[r] == "waiting"
+        if awaits_split and self.defect != "SPLIT_NO_WOUND":
+            holders = with_status(s, r, "stored")
+        if holders or awaits_split or self.is_behind(s, c, r):
             return "waits", self.wound(self.enqueue(s, c, r, holders), c, holders)
         if self.clients[c].kind == "read":
             return "is served", self.serve(s, c)
@@ -293,6 +301,14 @@ class Conflicts(Model[World]):
         ):
             yield Step("the lease is removed", s._replace(lease="removed"), actor="expiry")
 
+    def split(self, s: World, r: int) -> Iterator[Step]:
+        parts = [x for x in with_status(s, r, "proposed", "stored") if self.is_prepare(x, r)]
+        if not s.splits[r]:
+            yield Step(f"range {r} begins to split", s._replace(splits=put(s.splits, r, "waiting")))
+        elif s.splits[r] == "waiting" and not parts:
+            after = s._replace(splits=put(s.splits, r, "done"))
+            yield Step(f"range {r} splits", after, actor=("split", r))
+
 
 def txn(home: int, *visible: str, hidden: tuple[str, ...] = ("", "", "")) -> Client:
     return Client("transaction", home, visible, hidden)
@@ -335,6 +351,7 @@ SCENES = {
     "hidden lease": Scene((leased("A", "L"), leased("B", "L"), plain("write", "C", "L"))),
     "overdue lease": Scene(ON_LEASE, lease_expires=True),
     "overdue lease, write": Scene((*ON_LEASE, WRITE), lease_expires=True),
+    "splits": Scene((PARALLEL, txn(0, "", "D", "C")), has_faults=True, splitting=(1, 2)),
 }
 
 DEFECTS = {
@@ -352,6 +369,7 @@ DEFECTS = {
     "OVERDUE_LEASE_CLAIMED": "overdue lease",
     "OVERDUE_LEASE_ABORTS": "overdue lease",
     "OVERDUE_LEASE_NO_WOUND": "overdue lease",
+    "SPLIT_NO_WOUND": "splits",
 }
 
 

@@ -1,9 +1,9 @@
 #!/usr/bin/env -S python3 -B
 """An exhaustive model of a snapshot of busy keys, which is a transaction that only reads.
 
-It claims its interval in every part. If a key there has a TTL, the claim is exclusive, and keeps the
-key from expiring. Its points are the votes, and the state of the home at Decide. Each range has a
-key that is written once, and may have one that expires. A claim delays the end of a lease like a
+It claims its interval in every part. If a key there has a TTL, the claim is exclusive, and keeps
+the key from expiring. Its points are the votes, and the state of the home at Decide. Each range has
+a key that is written once, and may have one that expires. A claim delays the end of a lease like a
 write, so that is left out.
 
 An expiry has no response, so it may take effect at any moment from the end of its TTL until a

@@ -7,9 +7,12 @@
 //! The home takes no claims, so an attempt holds a [`Reservation`] there instead. It keeps younger
 //! attempts from claiming the keys that `Decide` will need.
 //!
-//! An attempt *gives way*, and is aborted, if it was wounded or the range is about to split. It also
-//! does if its compares seem to fail, which its coordinator then checks without any claim. And it
-//! does not wait for a part whose home is unreachable: its claims would spread that outage.
+//! A split waits for all parts of its range, and a `Prepare` waits for the split. So all parts are
+//! then obstacles of that `Prepare`, whatever their keys, and it wounds the younger ones.
+//!
+//! An attempt *gives way*, and is aborted, if it was wounded. It also does if its compares seem to
+//! fail, which its coordinator then checks without any claim. And it does not wait for a part whose
+//! home is unreachable: its claims would spread that outage.
 
 use holdfast_env::defect;
 use holdfast_kv::command::{Attempt, Finish, REPLACING_APPLY_VERSION, Txn};
@@ -36,6 +39,8 @@ enum Action {
     Wait,
     /// Wait, at most until then, while a backup picks its consistent point (a *cut*).
     AwaitCut(Deadline),
+    /// Wait while the range splits.
+    AwaitSplit,
 }
 
 impl Replica {
@@ -74,7 +79,7 @@ impl Replica {
         let mut waiter = Waiter::new(inner, Some(attempt), Claims::of_txn(share), 0, deadline);
         waiter.enter(&mut state.lock())?;
         if may_be_refuted && share.compares.iter().any(|compare| compare.grant().is_none()) {
-            while waiter.queue_attempt(&mut state.lock(), true, None)? {
+            while waiter.queue_attempt(&mut state.lock(), true, |_| false)? {
                 inner.check_leads()?;
                 waiter.wait().await?;
             }
@@ -161,15 +166,22 @@ impl Waiter<'_> {
                 }
                 Action::Wait => drop(self.wait().await?),
                 Action::AwaitCut(end) => {
-                    let _wait = stages::wait(Stage::Admission);
-                    let contention = &inner.progress.contention;
-                    let released =
-                        end.limit(contention.until(|state| state.cut_hold_end() != Some(end)));
-                    let released = self.keeping_order(deadline.limit(released)).await;
-                    let _ = released.map_err(|_| ProposeError::Deadline)?;
+                    self.await_hold(end, |state| state.cut_hold_end() != Some(end)).await?;
+                }
+                Action::AwaitSplit => {
+                    let recheck = Deadline::after(RECHECK_INTERVAL);
+                    self.await_hold(recheck, |state| !state.is_splitting()).await?;
                 }
             }
         }
+    }
+
+    /// Waits until a hold `is_over`, but at most until `end`.
+    async fn await_hold(&mut self, end: Deadline, is_over: impl Fn(&State) -> bool) -> Result<()> {
+        let _wait = stages::wait(Stage::Admission);
+        let (contention, deadline) = (&self.inner.progress.contention, self.deadline);
+        let over = self.keeping_order(deadline.limit(end.limit(contention.until(is_over)))).await;
+        over.map(drop).map_err(|_| ProposeError::Deadline)
     }
 
     fn next_action(&mut self, step: &Operation, holder: Option<u64>) -> Result<Action> {
@@ -177,17 +189,20 @@ impl Waiter<'_> {
         let mut state = contention.state.lock();
         let prepare = if let Operation::Prepare(prepare) = step { Some(prepare) } else { None };
         // `defect!` is true only if a test enables the seeded bug of that name.
-        let gives_way = |state: &State| {
-            state.is_splitting()
-                || defect!(PREPARE_GIVES_WAY) && state.queue.has_plain_request(&self.claims)
-        };
-        if state.queue.is_aborted(self.rank.attempt) || prepare.is_some() && gives_way(&state) {
+        let gives_way = defect!(PREPARE_GIVES_WAY) && state.queue.has_plain_request(&self.claims);
+        if state.queue.is_aborted(self.rank.attempt) || prepare.is_some() && gives_way {
             return Err(ProposeError::GaveWay);
         }
-        if self.queue_attempt(&mut state, prepare.is_some(), holder)? {
+        let awaits_split = prepare.is_some() && state.is_splitting();
+        let is_obstacle = |attempt| awaits_split || Some(attempt) == holder;
+        if self.queue_attempt(&mut state, prepare.is_some(), is_obstacle)? {
             return Ok(Action::Wait);
         }
         let activity = match (prepare, state.cut_hold_end()) {
+            _ if awaits_split => {
+                self.enter(&mut state)?;
+                return Ok(Action::AwaitSplit);
+            }
             (Some(it), _) => Activity::Prepare(it.attempt, it.home, self.claims.clone()),
             (None, Some(end)) => return Ok(Action::AwaitCut(end)),
             (None, None) => Activity::Decide,
@@ -196,18 +211,18 @@ impl Waiter<'_> {
     }
 
     /// Queues an attempt behind its next obstacle, and returns whether it has one. Older requests
-    /// count only if it `takes_turn`.
+    /// count only if it `takes_turn`, and attempts with other keys only if one `is_obstacle`.
     fn queue_attempt(
         &mut self,
         state: &mut State,
         takes_turn: bool,
-        holder: Option<u64>,
+        is_obstacle: impl Fn(u64) -> bool,
     ) -> Result<bool> {
         let own = self.rank;
         if !(takes_turn && self.queue_behind_older(state)?) {
             let obstacle = self.queue_behind_claims(state, |claims, it| {
                 it.attempt.id != own.attempt
-                    && (Some(it.attempt.id) == holder || claims.conflicts(it.claims))
+                    && (is_obstacle(it.attempt.id) || claims.conflicts(it.claims))
             })?;
             if self.is_stalled {
                 return Err(ProposeError::GaveWay);

@@ -10,8 +10,8 @@
 //! * A *cut*, the point in time that a backup reads, must not fall between steps 2 and 3, where
 //!   only `alice` has changed. So it holds back new `Decide`s, and waits until the stored decisions
 //!   are finished in all their ranges. This is called *draining*.
-//! * A split must not divide a range that has a part. So it rejects new `Prepare`s, and waits until
-//!   the existing parts are gone.
+//! * A split must not divide a range that has a part. So it holds back new `Prepare`s, and waits
+//!   until the existing parts are gone.
 //!
 //! `Contention` is the replica's in-memory list of these holds and of the commands in flight. Each
 //! is an `Activity`, and stays listed until its `ActivityGuard` is dropped.
@@ -27,7 +27,7 @@ use crate::error::Result;
 use crate::membership::refused;
 use crate::replica::{Replica, ReplicaState};
 
-/// Time for which a split first rejects `Prepare`s. It doubles with each failed attempt to split.
+/// Time for which a split first holds back `Prepare`s. It doubles with each failed attempt to split.
 const SPLIT_HOLD_MIN: Duration = Duration::from_millis(100);
 /// The limit of that time. A transaction needs three log commits in a row, which may be on slow
 /// disks.
@@ -79,7 +79,7 @@ impl Replica {
 }
 
 impl ReplicaState {
-    /// Rejects `Prepare`s until the result is dropped, and waits until no part is stored or in
+    /// Holds back `Prepare`s until the result is dropped, and waits until no part is stored or in
     /// flight.
     pub(crate) async fn exclude_parts(&self) -> Result<ActivityGuard> {
         let contention = &self.progress.contention;

@@ -88,7 +88,7 @@ enum Activity {
     Decide,
     /// A cut holds back `Decide`s, at most until then, so that it has no partial transaction.
     CutHold(Deadline),
-    /// A split makes `Prepare`s give way.
+    /// A split holds back `Prepare`s.
     Split,
 }
 

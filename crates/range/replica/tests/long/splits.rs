@@ -422,7 +422,7 @@ async fn survivor_without_a_child_drops_its_split_and_keeps_the_upper_half() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn split_waits_for_parts_while_prepares_give_way() {
+async fn split_waits_for_parts_and_prepares_wait_for_the_split() {
     let cluster = three().await;
     let leader = cluster.leader().await;
     cluster.propose(&prepare(1, "a")).await;
@@ -438,10 +438,14 @@ async fn split_waits_for_parts_while_prepares_give_way() {
 
     let split = begin_split(&cluster).await;
     cluster.propose(&finish(1, Some(true))).await;
-    let late = leader.replica.propose(&prepare(3, "c"), deadline()).await;
-    assert_eq!(late, Err(ProposeError::GaveWay));
-    cluster.propose(&finish(2, None)).await;
-    split.await.unwrap().unwrap();
+    let late = prepare(3, "c").planned_for(epoch(leader));
+    let (late, ()) = tokio::join!(leader.replica.propose(&late, deadline()), async {
+        sleep(SECOND / 20).await;
+        assert!(!leader.replica.reader().parts().contains(3), "the `Prepare` waits");
+        cluster.propose(&finish(2, None)).await;
+        split.await.unwrap().unwrap();
+    });
+    assert!(!leader.replica.reader().has_parts(), "its plan is outdated: {late:?}");
     assert_eq!(epoch(leader), AFTER);
     cluster.end().await;
 }

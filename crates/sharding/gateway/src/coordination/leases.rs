@@ -25,6 +25,7 @@ use crate::limits;
 use crate::memory::ReadGate;
 use crate::query::{LeasesQuery, Query, QueryResult, ReadSpec, query_limit};
 use crate::topology::{Locator, keyspace_of};
+use crate::transactions::cause_of;
 use crate::types::{
     ApiError, ApiResponse, CallContext, LeaseGrant, LeaseRemaining, LeaseState, ListedLease,
     SessionTag,
@@ -224,9 +225,10 @@ impl CoordinationService {
             // The lease has ended, but remains until its keys in other ranges are deleted.
             (_, kv::Outcome::Lease(ended @ kv::LeaseOutcome { ttl_ms: 1.., .. })) => {
                 let swept = Box::pin(self.transactions.complete_revocation(call, keyspace, id));
-                let (header, stale) = swept.await.map_err(|error| ApiError::OutcomeUnknown {
-                    reason: format!("the lease has ended, but may still have keys: {error}"),
-                    deadline: call.deadline.has_passed(),
+                let (header, stale) = swept.await.map_err(|error| {
+                    let (cause, deadline) = (cause_of(&error), call.deadline.has_passed());
+                    let reason = format!("the lease has ended, but may still have keys ({cause})");
+                    ApiError::OutcomeUnknown { reason, deadline }
                 })?;
                 let keys_removed = ended.keys_removed.saturating_sub(stale);
                 let value = kv::LeaseOutcome {

@@ -42,7 +42,7 @@ use crate::types::{ApiError, ApiResponse, CallContext, SessionTag};
 /// doubles with each attempt that fails for that reason.
 const PROBE_WAIT: Backoff = Backoff::new(Duration::from_secs(1), Duration::MAX);
 /// The pauses after an attempt has given way. It keeps its age, and so its place in every queue,
-/// but it may have given way to a split, to a lease that is about to end, or to an outage.
+/// but it may have given way to a lease that is about to end, or to an outage.
 const CONFLICT_PAUSE: Backoff =
     Backoff::new(Duration::from_millis(1), Duration::from_millis(250)).immediate_first();
 /// Number of atomic reads that may fail to refute a request before it takes its turn regardless.

@@ -172,7 +172,7 @@ impl TxnService {
                 }
                 Some(kv::Operation::EndSweep(sweep)) if call.identity.is_system() => {
                     let sweep = call.deadline.limit(self.sweep(&home, LeaseId(sweep.lease))).await;
-                    sweep.map_err(|_| ApiError::Deadline("the lease has many keys".into()))?
+                    sweep.map_err(|_| ApiError::Deadline("the sweep is still running".into()))?
                 }
                 _ => Err(ApiError::PermissionDenied),
             }
@@ -218,11 +218,15 @@ fn not_committed(error: ApiError) -> ApiError {
     if !is_unavailable(&error) {
         return error;
     }
+    ApiError::Deadline(format!("the transaction waited for another range ({})", cause_of(&error)))
+}
+
+/// Returns the text of the error of one step, without what it claims about the request's outcome.
+pub(crate) fn cause_of(error: &ApiError) -> String {
     let cause = error.to_string();
     let cause = cause.trim_start_matches("outcome unknown: ");
     let cause = cause.trim_start_matches("deadline exceeded: ");
-    let cause = cause.trim_end_matches("; nothing was proposed");
-    ApiError::Deadline(format!("the transaction waited for another range ({cause})"))
+    cause.trim_end_matches("; nothing was proposed").to_owned()
 }
 
 /// Whether a range has failed to serve a request in time, as opposed to rejecting it.
