@@ -122,7 +122,7 @@ func (x WatchEvent_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use WatchEvent_Kind.Descriptor instead.
 func (WatchEvent_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{33, 0}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{36, 0}
 }
 
 type GetRequest struct {
@@ -281,6 +281,7 @@ type PutRequest struct {
 	Session        *SessionTag            `protobuf:"bytes,8,opt,name=session,proto3" json:"session,omitempty"`
 	Direct         bool                   `protobuf:"varint,9,opt,name=direct,proto3" json:"direct,omitempty"`
 	KeepExpiry     bool                   `protobuf:"varint,10,opt,name=keep_expiry,json=keepExpiry,proto3" json:"keep_expiry,omitempty"`
+	InitialTtlMs   uint64                 `protobuf:"varint,11,opt,name=initial_ttl_ms,json=initialTtlMs,proto3" json:"initial_ttl_ms,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -383,6 +384,13 @@ func (x *PutRequest) GetKeepExpiry() bool {
 		return x.KeepExpiry
 	}
 	return false
+}
+
+func (x *PutRequest) GetInitialTtlMs() uint64 {
+	if x != nil {
+		return x.InitialTtlMs
+	}
+	return 0
 }
 
 type PutResponse struct {
@@ -669,6 +677,7 @@ type IncrementRequest struct {
 	TtlMs         *uint64                `protobuf:"varint,4,opt,name=ttl_ms,json=ttlMs,proto3,oneof" json:"ttl_ms,omitempty"`
 	Session       *SessionTag            `protobuf:"bytes,5,opt,name=session,proto3" json:"session,omitempty"`
 	Direct        bool                   `protobuf:"varint,6,opt,name=direct,proto3" json:"direct,omitempty"`
+	InitialTtlMs  uint64                 `protobuf:"varint,7,opt,name=initial_ttl_ms,json=initialTtlMs,proto3" json:"initial_ttl_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -745,6 +754,13 @@ func (x *IncrementRequest) GetDirect() bool {
 	return false
 }
 
+func (x *IncrementRequest) GetInitialTtlMs() uint64 {
+	if x != nil {
+		return x.InitialTtlMs
+	}
+	return 0
+}
+
 type IncrementResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -818,6 +834,7 @@ type Compare struct {
 	//	*Compare_LeaseId
 	//	*Compare_Exists
 	//	*Compare_Guard
+	//	*Compare_Interval
 	Target        isCompare_Target `protobuf_oneof:"target"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -937,6 +954,15 @@ func (x *Compare) GetGuard() *Guard {
 	return nil
 }
 
+func (x *Compare) GetInterval() *CompareInterval {
+	if x != nil {
+		if x, ok := x.Target.(*Compare_Interval); ok {
+			return x.Interval
+		}
+	}
+	return nil
+}
+
 type isCompare_Target interface {
 	isCompare_Target()
 }
@@ -969,6 +995,10 @@ type Compare_Guard struct {
 	Guard *Guard `protobuf:"bytes,9,opt,name=guard,proto3,oneof"`
 }
 
+type Compare_Interval struct {
+	Interval *CompareInterval `protobuf:"bytes,10,opt,name=interval,proto3,oneof"`
+}
+
 func (*Compare_Revision) isCompare_Target() {}
 
 func (*Compare_CreateRevision) isCompare_Target() {}
@@ -983,6 +1013,112 @@ func (*Compare_Exists) isCompare_Target() {}
 
 func (*Compare_Guard) isCompare_Target() {}
 
+func (*Compare_Interval) isCompare_Target() {}
+
+type CompareInterval struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	End           []byte                 `protobuf:"bytes,1,opt,name=end,proto3" json:"end,omitempty"`
+	Digest        *KeysDigest            `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CompareInterval) Reset() {
+	*x = CompareInterval{}
+	mi := &file_holdfast_v1_kv_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CompareInterval) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CompareInterval) ProtoMessage() {}
+
+func (x *CompareInterval) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_kv_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CompareInterval.ProtoReflect.Descriptor instead.
+func (*CompareInterval) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *CompareInterval) GetEnd() []byte {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
+
+func (x *CompareInterval) GetDigest() *KeysDigest {
+	if x != nil {
+		return x.Digest
+	}
+	return nil
+}
+
+type KeysDigest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Count         uint64                 `protobuf:"varint,1,opt,name=count,proto3" json:"count,omitempty"`
+	Sum           uint64                 `protobuf:"fixed64,2,opt,name=sum,proto3" json:"sum,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeysDigest) Reset() {
+	*x = KeysDigest{}
+	mi := &file_holdfast_v1_kv_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeysDigest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeysDigest) ProtoMessage() {}
+
+func (x *KeysDigest) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_kv_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeysDigest.ProtoReflect.Descriptor instead.
+func (*KeysDigest) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *KeysDigest) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *KeysDigest) GetSum() uint64 {
+	if x != nil {
+		return x.Sum
+	}
+	return 0
+}
+
 type TxnOperation struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Operation:
@@ -993,6 +1129,7 @@ type TxnOperation struct {
 	//	*TxnOperation_Increment
 	//	*TxnOperation_DeleteRange
 	//	*TxnOperation_GetRange
+	//	*TxnOperation_ExpiringIncrement
 	Operation     isTxnOperation_Operation `protobuf_oneof:"operation"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1000,7 +1137,7 @@ type TxnOperation struct {
 
 func (x *TxnOperation) Reset() {
 	*x = TxnOperation{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[9]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1012,7 +1149,7 @@ func (x *TxnOperation) String() string {
 func (*TxnOperation) ProtoMessage() {}
 
 func (x *TxnOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[9]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1025,7 +1162,7 @@ func (x *TxnOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnOperation.ProtoReflect.Descriptor instead.
 func (*TxnOperation) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{9}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *TxnOperation) GetOperation() isTxnOperation_Operation {
@@ -1089,6 +1226,15 @@ func (x *TxnOperation) GetGetRange() *TxnGetRange {
 	return nil
 }
 
+func (x *TxnOperation) GetExpiringIncrement() *TxnExpiringIncrement {
+	if x != nil {
+		if x, ok := x.Operation.(*TxnOperation_ExpiringIncrement); ok {
+			return x.ExpiringIncrement
+		}
+	}
+	return nil
+}
+
 type isTxnOperation_Operation interface {
 	isTxnOperation_Operation()
 }
@@ -1117,6 +1263,10 @@ type TxnOperation_GetRange struct {
 	GetRange *TxnGetRange `protobuf:"bytes,6,opt,name=get_range,json=getRange,proto3,oneof"`
 }
 
+type TxnOperation_ExpiringIncrement struct {
+	ExpiringIncrement *TxnExpiringIncrement `protobuf:"bytes,7,opt,name=expiring_increment,json=expiringIncrement,proto3,oneof"`
+}
+
 func (*TxnOperation_Get) isTxnOperation_Operation() {}
 
 func (*TxnOperation_Put) isTxnOperation_Operation() {}
@@ -1129,6 +1279,8 @@ func (*TxnOperation_DeleteRange) isTxnOperation_Operation() {}
 
 func (*TxnOperation_GetRange) isTxnOperation_Operation() {}
 
+func (*TxnOperation_ExpiringIncrement) isTxnOperation_Operation() {}
+
 type TxnGetRange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Start         []byte                 `protobuf:"bytes,1,opt,name=start,proto3" json:"start,omitempty"`
@@ -1140,7 +1292,7 @@ type TxnGetRange struct {
 
 func (x *TxnGetRange) Reset() {
 	*x = TxnGetRange{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[10]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1152,7 +1304,7 @@ func (x *TxnGetRange) String() string {
 func (*TxnGetRange) ProtoMessage() {}
 
 func (x *TxnGetRange) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[10]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1165,7 +1317,7 @@ func (x *TxnGetRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnGetRange.ProtoReflect.Descriptor instead.
 func (*TxnGetRange) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{10}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *TxnGetRange) GetStart() []byte {
@@ -1199,7 +1351,7 @@ type TxnDeleteRange struct {
 
 func (x *TxnDeleteRange) Reset() {
 	*x = TxnDeleteRange{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[11]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1211,7 +1363,7 @@ func (x *TxnDeleteRange) String() string {
 func (*TxnDeleteRange) ProtoMessage() {}
 
 func (x *TxnDeleteRange) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[11]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1224,7 +1376,7 @@ func (x *TxnDeleteRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnDeleteRange.ProtoReflect.Descriptor instead.
 func (*TxnDeleteRange) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{11}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *TxnDeleteRange) GetStart() []byte {
@@ -1252,7 +1404,7 @@ type TxnGet struct {
 
 func (x *TxnGet) Reset() {
 	*x = TxnGet{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[12]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1264,7 +1416,7 @@ func (x *TxnGet) String() string {
 func (*TxnGet) ProtoMessage() {}
 
 func (x *TxnGet) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[12]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1277,7 +1429,7 @@ func (x *TxnGet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnGet.ProtoReflect.Descriptor instead.
 func (*TxnGet) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{12}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *TxnGet) GetKey() []byte {
@@ -1309,13 +1461,14 @@ type TxnPut struct {
 	LeaseId        uint64                 `protobuf:"varint,4,opt,name=lease_id,json=leaseId,proto3" json:"lease_id,omitempty"`
 	ReturnPrevious bool                   `protobuf:"varint,5,opt,name=return_previous,json=returnPrevious,proto3" json:"return_previous,omitempty"`
 	KeepExpiry     bool                   `protobuf:"varint,6,opt,name=keep_expiry,json=keepExpiry,proto3" json:"keep_expiry,omitempty"`
+	InitialTtlMs   uint64                 `protobuf:"varint,7,opt,name=initial_ttl_ms,json=initialTtlMs,proto3" json:"initial_ttl_ms,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
 
 func (x *TxnPut) Reset() {
 	*x = TxnPut{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[13]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1327,7 +1480,7 @@ func (x *TxnPut) String() string {
 func (*TxnPut) ProtoMessage() {}
 
 func (x *TxnPut) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[13]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1340,7 +1493,7 @@ func (x *TxnPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnPut.ProtoReflect.Descriptor instead.
 func (*TxnPut) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{13}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *TxnPut) GetKey() []byte {
@@ -1385,6 +1538,13 @@ func (x *TxnPut) GetKeepExpiry() bool {
 	return false
 }
 
+func (x *TxnPut) GetInitialTtlMs() uint64 {
+	if x != nil {
+		return x.InitialTtlMs
+	}
+	return 0
+}
+
 type TxnDelete struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Key            []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -1395,7 +1555,7 @@ type TxnDelete struct {
 
 func (x *TxnDelete) Reset() {
 	*x = TxnDelete{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[14]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1407,7 +1567,7 @@ func (x *TxnDelete) String() string {
 func (*TxnDelete) ProtoMessage() {}
 
 func (x *TxnDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[14]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1420,7 +1580,7 @@ func (x *TxnDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnDelete.ProtoReflect.Descriptor instead.
 func (*TxnDelete) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{14}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *TxnDelete) GetKey() []byte {
@@ -1447,7 +1607,7 @@ type TxnIncrement struct {
 
 func (x *TxnIncrement) Reset() {
 	*x = TxnIncrement{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[15]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1459,7 +1619,7 @@ func (x *TxnIncrement) String() string {
 func (*TxnIncrement) ProtoMessage() {}
 
 func (x *TxnIncrement) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[15]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1472,7 +1632,7 @@ func (x *TxnIncrement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnIncrement.ProtoReflect.Descriptor instead.
 func (*TxnIncrement) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{15}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *TxnIncrement) GetKey() []byte {
@@ -1485,6 +1645,74 @@ func (x *TxnIncrement) GetKey() []byte {
 func (x *TxnIncrement) GetDelta() int64 {
 	if x != nil {
 		return x.Delta
+	}
+	return 0
+}
+
+type TxnExpiringIncrement struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Delta         int64                  `protobuf:"varint,2,opt,name=delta,proto3" json:"delta,omitempty"`
+	TtlMs         uint64                 `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	InitialTtlMs  uint64                 `protobuf:"varint,4,opt,name=initial_ttl_ms,json=initialTtlMs,proto3" json:"initial_ttl_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TxnExpiringIncrement) Reset() {
+	*x = TxnExpiringIncrement{}
+	mi := &file_holdfast_v1_kv_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TxnExpiringIncrement) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TxnExpiringIncrement) ProtoMessage() {}
+
+func (x *TxnExpiringIncrement) ProtoReflect() protoreflect.Message {
+	mi := &file_holdfast_v1_kv_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TxnExpiringIncrement.ProtoReflect.Descriptor instead.
+func (*TxnExpiringIncrement) Descriptor() ([]byte, []int) {
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *TxnExpiringIncrement) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *TxnExpiringIncrement) GetDelta() int64 {
+	if x != nil {
+		return x.Delta
+	}
+	return 0
+}
+
+func (x *TxnExpiringIncrement) GetTtlMs() uint64 {
+	if x != nil {
+		return x.TtlMs
+	}
+	return 0
+}
+
+func (x *TxnExpiringIncrement) GetInitialTtlMs() uint64 {
+	if x != nil {
+		return x.InitialTtlMs
 	}
 	return 0
 }
@@ -1503,7 +1731,7 @@ type TxnRequest struct {
 
 func (x *TxnRequest) Reset() {
 	*x = TxnRequest{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[16]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1515,7 +1743,7 @@ func (x *TxnRequest) String() string {
 func (*TxnRequest) ProtoMessage() {}
 
 func (x *TxnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[16]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1528,7 +1756,7 @@ func (x *TxnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnRequest.ProtoReflect.Descriptor instead.
 func (*TxnRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{16}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *TxnRequest) GetKeyspace() string {
@@ -1580,13 +1808,14 @@ type TxnResult struct {
 	Value         int64                  `protobuf:"varint,3,opt,name=value,proto3" json:"value,omitempty"`
 	More          bool                   `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`
 	Revision      uint64                 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
+	Digest        *KeysDigest            `protobuf:"bytes,6,opt,name=digest,proto3" json:"digest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TxnResult) Reset() {
 	*x = TxnResult{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[17]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1598,7 +1827,7 @@ func (x *TxnResult) String() string {
 func (*TxnResult) ProtoMessage() {}
 
 func (x *TxnResult) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[17]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1611,7 +1840,7 @@ func (x *TxnResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnResult.ProtoReflect.Descriptor instead.
 func (*TxnResult) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{17}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *TxnResult) GetEntries() []*Entry {
@@ -1649,6 +1878,13 @@ func (x *TxnResult) GetRevision() uint64 {
 	return 0
 }
 
+func (x *TxnResult) GetDigest() *KeysDigest {
+	if x != nil {
+		return x.Digest
+	}
+	return nil
+}
+
 type TxnResponse struct {
 	state             protoimpl.MessageState `protogen:"open.v1"`
 	Header            *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -1663,7 +1899,7 @@ type TxnResponse struct {
 
 func (x *TxnResponse) Reset() {
 	*x = TxnResponse{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[18]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1675,7 +1911,7 @@ func (x *TxnResponse) String() string {
 func (*TxnResponse) ProtoMessage() {}
 
 func (x *TxnResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[18]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1688,7 +1924,7 @@ func (x *TxnResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnResponse.ProtoReflect.Descriptor instead.
 func (*TxnResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{18}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *TxnResponse) GetHeader() *Header {
@@ -1743,7 +1979,7 @@ type ItemStatus struct {
 
 func (x *ItemStatus) Reset() {
 	*x = ItemStatus{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[19]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1755,7 +1991,7 @@ func (x *ItemStatus) String() string {
 func (*ItemStatus) ProtoMessage() {}
 
 func (x *ItemStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[19]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1768,7 +2004,7 @@ func (x *ItemStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ItemStatus.ProtoReflect.Descriptor instead.
 func (*ItemStatus) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{19}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ItemStatus) GetGrpcCode() int32 {
@@ -1797,7 +2033,7 @@ type BatchGetRequest struct {
 
 func (x *BatchGetRequest) Reset() {
 	*x = BatchGetRequest{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[20]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1809,7 +2045,7 @@ func (x *BatchGetRequest) String() string {
 func (*BatchGetRequest) ProtoMessage() {}
 
 func (x *BatchGetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[20]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1822,7 +2058,7 @@ func (x *BatchGetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchGetRequest.ProtoReflect.Descriptor instead.
 func (*BatchGetRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{20}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *BatchGetRequest) GetKeyspace() string {
@@ -1865,7 +2101,7 @@ type BatchGetItem struct {
 
 func (x *BatchGetItem) Reset() {
 	*x = BatchGetItem{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[21]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1877,7 +2113,7 @@ func (x *BatchGetItem) String() string {
 func (*BatchGetItem) ProtoMessage() {}
 
 func (x *BatchGetItem) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[21]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1890,7 +2126,7 @@ func (x *BatchGetItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchGetItem.ProtoReflect.Descriptor instead.
 func (*BatchGetItem) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{21}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *BatchGetItem) GetStatus() *ItemStatus {
@@ -1931,7 +2167,7 @@ type BatchGetResponse struct {
 
 func (x *BatchGetResponse) Reset() {
 	*x = BatchGetResponse{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[22]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1943,7 +2179,7 @@ func (x *BatchGetResponse) String() string {
 func (*BatchGetResponse) ProtoMessage() {}
 
 func (x *BatchGetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[22]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1956,7 +2192,7 @@ func (x *BatchGetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchGetResponse.ProtoReflect.Descriptor instead.
 func (*BatchGetResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{22}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *BatchGetResponse) GetHeader() *Header {
@@ -1980,6 +2216,7 @@ type BatchWriteItem struct {
 	//	*BatchWriteItem_Put
 	//	*BatchWriteItem_Delete
 	//	*BatchWriteItem_Increment
+	//	*BatchWriteItem_ExpiringIncrement
 	Operation     isBatchWriteItem_Operation `protobuf_oneof:"operation"`
 	Condition     *Condition                 `protobuf:"bytes,4,opt,name=condition,proto3" json:"condition,omitempty"`
 	Seq           uint64                     `protobuf:"varint,5,opt,name=seq,proto3" json:"seq,omitempty"`
@@ -1989,7 +2226,7 @@ type BatchWriteItem struct {
 
 func (x *BatchWriteItem) Reset() {
 	*x = BatchWriteItem{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[23]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2001,7 +2238,7 @@ func (x *BatchWriteItem) String() string {
 func (*BatchWriteItem) ProtoMessage() {}
 
 func (x *BatchWriteItem) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[23]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2014,7 +2251,7 @@ func (x *BatchWriteItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchWriteItem.ProtoReflect.Descriptor instead.
 func (*BatchWriteItem) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{23}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *BatchWriteItem) GetOperation() isBatchWriteItem_Operation {
@@ -2051,6 +2288,15 @@ func (x *BatchWriteItem) GetIncrement() *TxnIncrement {
 	return nil
 }
 
+func (x *BatchWriteItem) GetExpiringIncrement() *TxnExpiringIncrement {
+	if x != nil {
+		if x, ok := x.Operation.(*BatchWriteItem_ExpiringIncrement); ok {
+			return x.ExpiringIncrement
+		}
+	}
+	return nil
+}
+
 func (x *BatchWriteItem) GetCondition() *Condition {
 	if x != nil {
 		return x.Condition
@@ -2081,11 +2327,17 @@ type BatchWriteItem_Increment struct {
 	Increment *TxnIncrement `protobuf:"bytes,3,opt,name=increment,proto3,oneof"`
 }
 
+type BatchWriteItem_ExpiringIncrement struct {
+	ExpiringIncrement *TxnExpiringIncrement `protobuf:"bytes,6,opt,name=expiring_increment,json=expiringIncrement,proto3,oneof"`
+}
+
 func (*BatchWriteItem_Put) isBatchWriteItem_Operation() {}
 
 func (*BatchWriteItem_Delete) isBatchWriteItem_Operation() {}
 
 func (*BatchWriteItem_Increment) isBatchWriteItem_Operation() {}
+
+func (*BatchWriteItem_ExpiringIncrement) isBatchWriteItem_Operation() {}
 
 type BatchWriteRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2099,7 +2351,7 @@ type BatchWriteRequest struct {
 
 func (x *BatchWriteRequest) Reset() {
 	*x = BatchWriteRequest{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[24]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2111,7 +2363,7 @@ func (x *BatchWriteRequest) String() string {
 func (*BatchWriteRequest) ProtoMessage() {}
 
 func (x *BatchWriteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[24]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2124,7 +2376,7 @@ func (x *BatchWriteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchWriteRequest.ProtoReflect.Descriptor instead.
 func (*BatchWriteRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{24}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *BatchWriteRequest) GetKeyspace() string {
@@ -2171,7 +2423,7 @@ type BatchWriteResult struct {
 
 func (x *BatchWriteResult) Reset() {
 	*x = BatchWriteResult{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[25]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2183,7 +2435,7 @@ func (x *BatchWriteResult) String() string {
 func (*BatchWriteResult) ProtoMessage() {}
 
 func (x *BatchWriteResult) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[25]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2196,7 +2448,7 @@ func (x *BatchWriteResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchWriteResult.ProtoReflect.Descriptor instead.
 func (*BatchWriteResult) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{25}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *BatchWriteResult) GetStatus() *ItemStatus {
@@ -2265,7 +2517,7 @@ type BatchWriteResponse struct {
 
 func (x *BatchWriteResponse) Reset() {
 	*x = BatchWriteResponse{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[26]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2277,7 +2529,7 @@ func (x *BatchWriteResponse) String() string {
 func (*BatchWriteResponse) ProtoMessage() {}
 
 func (x *BatchWriteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[26]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2290,7 +2542,7 @@ func (x *BatchWriteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchWriteResponse.ProtoReflect.Descriptor instead.
 func (*BatchWriteResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{26}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *BatchWriteResponse) GetHeader() *Header {
@@ -2328,7 +2580,7 @@ type ScanRequest struct {
 
 func (x *ScanRequest) Reset() {
 	*x = ScanRequest{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[27]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2340,7 +2592,7 @@ func (x *ScanRequest) String() string {
 func (*ScanRequest) ProtoMessage() {}
 
 func (x *ScanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[27]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2353,7 +2605,7 @@ func (x *ScanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanRequest.ProtoReflect.Descriptor instead.
 func (*ScanRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{27}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ScanRequest) GetKeyspace() string {
@@ -2463,7 +2715,7 @@ type ScanResponse struct {
 
 func (x *ScanResponse) Reset() {
 	*x = ScanResponse{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[28]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2475,7 +2727,7 @@ func (x *ScanResponse) String() string {
 func (*ScanResponse) ProtoMessage() {}
 
 func (x *ScanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[28]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2488,7 +2740,7 @@ func (x *ScanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanResponse.ProtoReflect.Descriptor instead.
 func (*ScanResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{28}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ScanResponse) GetHeader() *Header {
@@ -2561,7 +2813,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[29]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2573,7 +2825,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[29]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2586,7 +2838,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{29}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *WatchRequest) GetRequest() isWatchRequest_Request {
@@ -2665,7 +2917,7 @@ type WatchCreate struct {
 
 func (x *WatchCreate) Reset() {
 	*x = WatchCreate{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[30]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2677,7 +2929,7 @@ func (x *WatchCreate) String() string {
 func (*WatchCreate) ProtoMessage() {}
 
 func (x *WatchCreate) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[30]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2690,7 +2942,7 @@ func (x *WatchCreate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCreate.ProtoReflect.Descriptor instead.
 func (*WatchCreate) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{30}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *WatchCreate) GetWatchId() uint64 {
@@ -2786,7 +3038,7 @@ type WatchCancel struct {
 
 func (x *WatchCancel) Reset() {
 	*x = WatchCancel{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[31]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2798,7 +3050,7 @@ func (x *WatchCancel) String() string {
 func (*WatchCancel) ProtoMessage() {}
 
 func (x *WatchCancel) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[31]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2811,7 +3063,7 @@ func (x *WatchCancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCancel.ProtoReflect.Descriptor instead.
 func (*WatchCancel) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{31}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *WatchCancel) GetWatchId() uint64 {
@@ -2829,7 +3081,7 @@ type WatchProgress struct {
 
 func (x *WatchProgress) Reset() {
 	*x = WatchProgress{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[32]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2841,7 +3093,7 @@ func (x *WatchProgress) String() string {
 func (*WatchProgress) ProtoMessage() {}
 
 func (x *WatchProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[32]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2854,7 +3106,7 @@ func (x *WatchProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchProgress.ProtoReflect.Descriptor instead.
 func (*WatchProgress) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{32}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{35}
 }
 
 type WatchEvent struct {
@@ -2868,7 +3120,7 @@ type WatchEvent struct {
 
 func (x *WatchEvent) Reset() {
 	*x = WatchEvent{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[33]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2880,7 +3132,7 @@ func (x *WatchEvent) String() string {
 func (*WatchEvent) ProtoMessage() {}
 
 func (x *WatchEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[33]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2893,7 +3145,7 @@ func (x *WatchEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchEvent.ProtoReflect.Descriptor instead.
 func (*WatchEvent) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{33}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *WatchEvent) GetKind() WatchEvent_Kind {
@@ -2934,7 +3186,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_holdfast_v1_kv_proto_msgTypes[34]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2946,7 +3198,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_holdfast_v1_kv_proto_msgTypes[34]
+	mi := &file_holdfast_v1_kv_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2959,7 +3211,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{34}
+	return file_holdfast_v1_kv_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *WatchResponse) GetWatchId() uint64 {
@@ -3041,7 +3293,7 @@ const file_holdfast_v1_kv_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\x13.holdfast.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05found\x18\x02 \x01(\bR\x05found\x12(\n" +
 	"\x05entry\x18\x03 \x01(\v2\x12.holdfast.v1.EntryR\x05entry\x124\n" +
-	"\tstaleness\x18\x04 \x01(\v2\x16.holdfast.v1.StalenessR\tstaleness\"\xdd\x02\n" +
+	"\tstaleness\x18\x04 \x01(\v2\x16.holdfast.v1.StalenessR\tstaleness\"\x83\x03\n" +
 	"\n" +
 	"PutRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x10\n" +
@@ -3055,7 +3307,8 @@ const file_holdfast_v1_kv_proto_rawDesc = "" +
 	"\x06direct\x18\t \x01(\bR\x06direct\x12\x1f\n" +
 	"\vkeep_expiry\x18\n" +
 	" \x01(\bR\n" +
-	"keepExpiryB\t\n" +
+	"keepExpiry\x12$\n" +
+	"\x0einitial_ttl_ms\x18\v \x01(\x04R\finitialTtlMsB\t\n" +
 	"\a_ttl_ms\"\x91\x02\n" +
 	"\vPutResponse\x12+\n" +
 	"\x06header\x18\x01 \x01(\v2\x13.holdfast.v1.HeaderR\x06header\x12\x18\n" +
@@ -3080,19 +3333,20 @@ const file_holdfast_v1_kv_proto_rawDesc = "" +
 	"\bprevious\x18\x04 \x01(\v2\x12.holdfast.v1.EntryR\bprevious\x12\x18\n" +
 	"\adeleted\x18\x05 \x01(\x04R\adeleted\x12\x12\n" +
 	"\x04more\x18\x06 \x01(\bR\x04more\x12.\n" +
-	"\x06points\x18\a \x03(\v2\x16.holdfast.v1.ReadPointR\x06points\"\xc8\x01\n" +
+	"\x06points\x18\a \x03(\v2\x16.holdfast.v1.ReadPointR\x06points\"\xee\x01\n" +
 	"\x10IncrementRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x14\n" +
 	"\x05delta\x18\x03 \x01(\x03R\x05delta\x12\x1a\n" +
 	"\x06ttl_ms\x18\x04 \x01(\x04H\x00R\x05ttlMs\x88\x01\x01\x121\n" +
 	"\asession\x18\x05 \x01(\v2\x17.holdfast.v1.SessionTagR\asession\x12\x16\n" +
-	"\x06direct\x18\x06 \x01(\bR\x06directB\t\n" +
+	"\x06direct\x18\x06 \x01(\bR\x06direct\x12$\n" +
+	"\x0einitial_ttl_ms\x18\a \x01(\x04R\finitialTtlMsB\t\n" +
 	"\a_ttl_ms\"r\n" +
 	"\x11IncrementResponse\x12+\n" +
 	"\x06header\x18\x01 \x01(\v2\x13.holdfast.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x03R\x05value\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\xbb\x03\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\xf7\x03\n" +
 	"\aCompare\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x129\n" +
 	"\boperator\x18\x02 \x01(\x0e2\x1d.holdfast.v1.Compare.OperatorR\boperator\x12\x1c\n" +
@@ -3102,21 +3356,31 @@ const file_holdfast_v1_kv_proto_rawDesc = "" +
 	"\x05value\x18\x06 \x01(\fH\x00R\x05value\x12\x1b\n" +
 	"\blease_id\x18\a \x01(\x04H\x00R\aleaseId\x12\x18\n" +
 	"\x06exists\x18\b \x01(\bH\x00R\x06exists\x12*\n" +
-	"\x05guard\x18\t \x01(\v2\x12.holdfast.v1.GuardH\x00R\x05guard\"y\n" +
+	"\x05guard\x18\t \x01(\v2\x12.holdfast.v1.GuardH\x00R\x05guard\x12:\n" +
+	"\binterval\x18\n" +
+	" \x01(\v2\x1c.holdfast.v1.CompareIntervalH\x00R\binterval\"y\n" +
 	"\bOperator\x12\x18\n" +
 	"\x14OPERATOR_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eOPERATOR_EQUAL\x10\x01\x12\x16\n" +
 	"\x12OPERATOR_NOT_EQUAL\x10\x02\x12\x11\n" +
 	"\rOPERATOR_LESS\x10\x03\x12\x14\n" +
 	"\x10OPERATOR_GREATER\x10\x04B\b\n" +
-	"\x06target\"\xd5\x02\n" +
+	"\x06target\"T\n" +
+	"\x0fCompareInterval\x12\x10\n" +
+	"\x03end\x18\x01 \x01(\fR\x03end\x12/\n" +
+	"\x06digest\x18\x02 \x01(\v2\x17.holdfast.v1.KeysDigestR\x06digest\"4\n" +
+	"\n" +
+	"KeysDigest\x12\x14\n" +
+	"\x05count\x18\x01 \x01(\x04R\x05count\x12\x10\n" +
+	"\x03sum\x18\x02 \x01(\x06R\x03sum\"\xa9\x03\n" +
 	"\fTxnOperation\x12'\n" +
 	"\x03get\x18\x01 \x01(\v2\x13.holdfast.v1.TxnGetH\x00R\x03get\x12'\n" +
 	"\x03put\x18\x02 \x01(\v2\x13.holdfast.v1.TxnPutH\x00R\x03put\x120\n" +
 	"\x06delete\x18\x03 \x01(\v2\x16.holdfast.v1.TxnDeleteH\x00R\x06delete\x129\n" +
 	"\tincrement\x18\x04 \x01(\v2\x19.holdfast.v1.TxnIncrementH\x00R\tincrement\x12@\n" +
 	"\fdelete_range\x18\x05 \x01(\v2\x1b.holdfast.v1.TxnDeleteRangeH\x00R\vdeleteRange\x127\n" +
-	"\tget_range\x18\x06 \x01(\v2\x18.holdfast.v1.TxnGetRangeH\x00R\bgetRangeB\v\n" +
+	"\tget_range\x18\x06 \x01(\v2\x18.holdfast.v1.TxnGetRangeH\x00R\bgetRange\x12R\n" +
+	"\x12expiring_increment\x18\a \x01(\v2!.holdfast.v1.TxnExpiringIncrementH\x00R\x11expiringIncrementB\v\n" +
 	"\toperation\"K\n" +
 	"\vTxnGetRange\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\fR\x05start\x12\x10\n" +
@@ -3128,7 +3392,7 @@ const file_holdfast_v1_kv_proto_rawDesc = "" +
 	"\x06TxnGet\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\trange_end\x18\x02 \x01(\fR\brangeEnd\x12\x14\n" +
-	"\x05limit\x18\x03 \x01(\rR\x05limit\"\xbc\x01\n" +
+	"\x05limit\x18\x03 \x01(\rR\x05limit\"\xe2\x01\n" +
 	"\x06TxnPut\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x1a\n" +
@@ -3136,14 +3400,20 @@ const file_holdfast_v1_kv_proto_rawDesc = "" +
 	"\blease_id\x18\x04 \x01(\x04R\aleaseId\x12'\n" +
 	"\x0freturn_previous\x18\x05 \x01(\bR\x0ereturnPrevious\x12\x1f\n" +
 	"\vkeep_expiry\x18\x06 \x01(\bR\n" +
-	"keepExpiryB\t\n" +
+	"keepExpiry\x12$\n" +
+	"\x0einitial_ttl_ms\x18\a \x01(\x04R\finitialTtlMsB\t\n" +
 	"\a_ttl_ms\"F\n" +
 	"\tTxnDelete\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12'\n" +
 	"\x0freturn_previous\x18\x02 \x01(\bR\x0ereturnPrevious\"6\n" +
 	"\fTxnIncrement\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
-	"\x05delta\x18\x02 \x01(\x03R\x05delta\"\x8f\x02\n" +
+	"\x05delta\x18\x02 \x01(\x03R\x05delta\"{\n" +
+	"\x14TxnExpiringIncrement\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
+	"\x05delta\x18\x02 \x01(\x03R\x05delta\x12\x15\n" +
+	"\x06ttl_ms\x18\x03 \x01(\x04R\x05ttlMs\x12$\n" +
+	"\x0einitial_ttl_ms\x18\x04 \x01(\x04R\finitialTtlMs\"\x8f\x02\n" +
 	"\n" +
 	"TxnRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x120\n" +
@@ -3151,13 +3421,14 @@ const file_holdfast_v1_kv_proto_rawDesc = "" +
 	"\asuccess\x18\x03 \x03(\v2\x19.holdfast.v1.TxnOperationR\asuccess\x123\n" +
 	"\afailure\x18\x04 \x03(\v2\x19.holdfast.v1.TxnOperationR\afailure\x121\n" +
 	"\asession\x18\x05 \x01(\v2\x17.holdfast.v1.SessionTagR\asession\x12\x16\n" +
-	"\x06direct\x18\x06 \x01(\bR\x06direct\"\x95\x01\n" +
+	"\x06direct\x18\x06 \x01(\bR\x06direct\"\xc6\x01\n" +
 	"\tTxnResult\x12,\n" +
 	"\aentries\x18\x01 \x03(\v2\x12.holdfast.v1.EntryR\aentries\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x14\n" +
 	"\x05value\x18\x03 \x01(\x03R\x05value\x12\x12\n" +
 	"\x04more\x18\x04 \x01(\bR\x04more\x12\x1a\n" +
-	"\brevision\x18\x05 \x01(\x04R\brevision\"\x86\x02\n" +
+	"\brevision\x18\x05 \x01(\x04R\brevision\x12/\n" +
+	"\x06digest\x18\x06 \x01(\v2\x17.holdfast.v1.KeysDigestR\x06digest\"\x86\x02\n" +
 	"\vTxnResponse\x12+\n" +
 	"\x06header\x18\x01 \x01(\v2\x13.holdfast.v1.HeaderR\x06header\x12\x1c\n" +
 	"\tsucceeded\x18\x02 \x01(\bR\tsucceeded\x120\n" +
@@ -3181,11 +3452,12 @@ const file_holdfast_v1_kv_proto_rawDesc = "" +
 	"\tstaleness\x18\x04 \x01(\v2\x16.holdfast.v1.StalenessR\tstaleness\"p\n" +
 	"\x10BatchGetResponse\x12+\n" +
 	"\x06header\x18\x01 \x01(\v2\x13.holdfast.v1.HeaderR\x06header\x12/\n" +
-	"\x05items\x18\x02 \x03(\v2\x19.holdfast.v1.BatchGetItemR\x05items\"\xfb\x01\n" +
+	"\x05items\x18\x02 \x03(\v2\x19.holdfast.v1.BatchGetItemR\x05items\"\xcf\x02\n" +
 	"\x0eBatchWriteItem\x12'\n" +
 	"\x03put\x18\x01 \x01(\v2\x13.holdfast.v1.TxnPutH\x00R\x03put\x120\n" +
 	"\x06delete\x18\x02 \x01(\v2\x16.holdfast.v1.TxnDeleteH\x00R\x06delete\x129\n" +
-	"\tincrement\x18\x03 \x01(\v2\x19.holdfast.v1.TxnIncrementH\x00R\tincrement\x124\n" +
+	"\tincrement\x18\x03 \x01(\v2\x19.holdfast.v1.TxnIncrementH\x00R\tincrement\x12R\n" +
+	"\x12expiring_increment\x18\x06 \x01(\v2!.holdfast.v1.TxnExpiringIncrementH\x00R\x11expiringIncrement\x124\n" +
 	"\tcondition\x18\x04 \x01(\v2\x16.holdfast.v1.ConditionR\tcondition\x12\x10\n" +
 	"\x03seq\x18\x05 \x01(\x04R\x03seqB\v\n" +
 	"\toperation\"\xad\x01\n" +
@@ -3298,144 +3570,152 @@ func file_holdfast_v1_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_holdfast_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_holdfast_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
+var file_holdfast_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
 var file_holdfast_v1_kv_proto_goTypes = []any{
-	(Compare_Operator)(0),      // 0: holdfast.v1.Compare.Operator
-	(WatchEvent_Kind)(0),       // 1: holdfast.v1.WatchEvent.Kind
-	(*GetRequest)(nil),         // 2: holdfast.v1.GetRequest
-	(*GetResponse)(nil),        // 3: holdfast.v1.GetResponse
-	(*PutRequest)(nil),         // 4: holdfast.v1.PutRequest
-	(*PutResponse)(nil),        // 5: holdfast.v1.PutResponse
-	(*DeleteRequest)(nil),      // 6: holdfast.v1.DeleteRequest
-	(*DeleteResponse)(nil),     // 7: holdfast.v1.DeleteResponse
-	(*IncrementRequest)(nil),   // 8: holdfast.v1.IncrementRequest
-	(*IncrementResponse)(nil),  // 9: holdfast.v1.IncrementResponse
-	(*Compare)(nil),            // 10: holdfast.v1.Compare
-	(*TxnOperation)(nil),       // 11: holdfast.v1.TxnOperation
-	(*TxnGetRange)(nil),        // 12: holdfast.v1.TxnGetRange
-	(*TxnDeleteRange)(nil),     // 13: holdfast.v1.TxnDeleteRange
-	(*TxnGet)(nil),             // 14: holdfast.v1.TxnGet
-	(*TxnPut)(nil),             // 15: holdfast.v1.TxnPut
-	(*TxnDelete)(nil),          // 16: holdfast.v1.TxnDelete
-	(*TxnIncrement)(nil),       // 17: holdfast.v1.TxnIncrement
-	(*TxnRequest)(nil),         // 18: holdfast.v1.TxnRequest
-	(*TxnResult)(nil),          // 19: holdfast.v1.TxnResult
-	(*TxnResponse)(nil),        // 20: holdfast.v1.TxnResponse
-	(*ItemStatus)(nil),         // 21: holdfast.v1.ItemStatus
-	(*BatchGetRequest)(nil),    // 22: holdfast.v1.BatchGetRequest
-	(*BatchGetItem)(nil),       // 23: holdfast.v1.BatchGetItem
-	(*BatchGetResponse)(nil),   // 24: holdfast.v1.BatchGetResponse
-	(*BatchWriteItem)(nil),     // 25: holdfast.v1.BatchWriteItem
-	(*BatchWriteRequest)(nil),  // 26: holdfast.v1.BatchWriteRequest
-	(*BatchWriteResult)(nil),   // 27: holdfast.v1.BatchWriteResult
-	(*BatchWriteResponse)(nil), // 28: holdfast.v1.BatchWriteResponse
-	(*ScanRequest)(nil),        // 29: holdfast.v1.ScanRequest
-	(*ScanResponse)(nil),       // 30: holdfast.v1.ScanResponse
-	(*WatchRequest)(nil),       // 31: holdfast.v1.WatchRequest
-	(*WatchCreate)(nil),        // 32: holdfast.v1.WatchCreate
-	(*WatchCancel)(nil),        // 33: holdfast.v1.WatchCancel
-	(*WatchProgress)(nil),      // 34: holdfast.v1.WatchProgress
-	(*WatchEvent)(nil),         // 35: holdfast.v1.WatchEvent
-	(*WatchResponse)(nil),      // 36: holdfast.v1.WatchResponse
-	(*ReadOptions)(nil),        // 37: holdfast.v1.ReadOptions
-	(*Header)(nil),             // 38: holdfast.v1.Header
-	(*Entry)(nil),              // 39: holdfast.v1.Entry
-	(*Staleness)(nil),          // 40: holdfast.v1.Staleness
-	(*Condition)(nil),          // 41: holdfast.v1.Condition
-	(*SessionTag)(nil),         // 42: holdfast.v1.SessionTag
-	(*ReadPoint)(nil),          // 43: holdfast.v1.ReadPoint
-	(*Guard)(nil),              // 44: holdfast.v1.Guard
-	(*ErrorInfo)(nil),          // 45: holdfast.v1.ErrorInfo
+	(Compare_Operator)(0),        // 0: holdfast.v1.Compare.Operator
+	(WatchEvent_Kind)(0),         // 1: holdfast.v1.WatchEvent.Kind
+	(*GetRequest)(nil),           // 2: holdfast.v1.GetRequest
+	(*GetResponse)(nil),          // 3: holdfast.v1.GetResponse
+	(*PutRequest)(nil),           // 4: holdfast.v1.PutRequest
+	(*PutResponse)(nil),          // 5: holdfast.v1.PutResponse
+	(*DeleteRequest)(nil),        // 6: holdfast.v1.DeleteRequest
+	(*DeleteResponse)(nil),       // 7: holdfast.v1.DeleteResponse
+	(*IncrementRequest)(nil),     // 8: holdfast.v1.IncrementRequest
+	(*IncrementResponse)(nil),    // 9: holdfast.v1.IncrementResponse
+	(*Compare)(nil),              // 10: holdfast.v1.Compare
+	(*CompareInterval)(nil),      // 11: holdfast.v1.CompareInterval
+	(*KeysDigest)(nil),           // 12: holdfast.v1.KeysDigest
+	(*TxnOperation)(nil),         // 13: holdfast.v1.TxnOperation
+	(*TxnGetRange)(nil),          // 14: holdfast.v1.TxnGetRange
+	(*TxnDeleteRange)(nil),       // 15: holdfast.v1.TxnDeleteRange
+	(*TxnGet)(nil),               // 16: holdfast.v1.TxnGet
+	(*TxnPut)(nil),               // 17: holdfast.v1.TxnPut
+	(*TxnDelete)(nil),            // 18: holdfast.v1.TxnDelete
+	(*TxnIncrement)(nil),         // 19: holdfast.v1.TxnIncrement
+	(*TxnExpiringIncrement)(nil), // 20: holdfast.v1.TxnExpiringIncrement
+	(*TxnRequest)(nil),           // 21: holdfast.v1.TxnRequest
+	(*TxnResult)(nil),            // 22: holdfast.v1.TxnResult
+	(*TxnResponse)(nil),          // 23: holdfast.v1.TxnResponse
+	(*ItemStatus)(nil),           // 24: holdfast.v1.ItemStatus
+	(*BatchGetRequest)(nil),      // 25: holdfast.v1.BatchGetRequest
+	(*BatchGetItem)(nil),         // 26: holdfast.v1.BatchGetItem
+	(*BatchGetResponse)(nil),     // 27: holdfast.v1.BatchGetResponse
+	(*BatchWriteItem)(nil),       // 28: holdfast.v1.BatchWriteItem
+	(*BatchWriteRequest)(nil),    // 29: holdfast.v1.BatchWriteRequest
+	(*BatchWriteResult)(nil),     // 30: holdfast.v1.BatchWriteResult
+	(*BatchWriteResponse)(nil),   // 31: holdfast.v1.BatchWriteResponse
+	(*ScanRequest)(nil),          // 32: holdfast.v1.ScanRequest
+	(*ScanResponse)(nil),         // 33: holdfast.v1.ScanResponse
+	(*WatchRequest)(nil),         // 34: holdfast.v1.WatchRequest
+	(*WatchCreate)(nil),          // 35: holdfast.v1.WatchCreate
+	(*WatchCancel)(nil),          // 36: holdfast.v1.WatchCancel
+	(*WatchProgress)(nil),        // 37: holdfast.v1.WatchProgress
+	(*WatchEvent)(nil),           // 38: holdfast.v1.WatchEvent
+	(*WatchResponse)(nil),        // 39: holdfast.v1.WatchResponse
+	(*ReadOptions)(nil),          // 40: holdfast.v1.ReadOptions
+	(*Header)(nil),               // 41: holdfast.v1.Header
+	(*Entry)(nil),                // 42: holdfast.v1.Entry
+	(*Staleness)(nil),            // 43: holdfast.v1.Staleness
+	(*Condition)(nil),            // 44: holdfast.v1.Condition
+	(*SessionTag)(nil),           // 45: holdfast.v1.SessionTag
+	(*ReadPoint)(nil),            // 46: holdfast.v1.ReadPoint
+	(*Guard)(nil),                // 47: holdfast.v1.Guard
+	(*ErrorInfo)(nil),            // 48: holdfast.v1.ErrorInfo
 }
 var file_holdfast_v1_kv_proto_depIdxs = []int32{
-	37, // 0: holdfast.v1.GetRequest.read:type_name -> holdfast.v1.ReadOptions
-	38, // 1: holdfast.v1.GetResponse.header:type_name -> holdfast.v1.Header
-	39, // 2: holdfast.v1.GetResponse.entry:type_name -> holdfast.v1.Entry
-	40, // 3: holdfast.v1.GetResponse.staleness:type_name -> holdfast.v1.Staleness
-	41, // 4: holdfast.v1.PutRequest.condition:type_name -> holdfast.v1.Condition
-	42, // 5: holdfast.v1.PutRequest.session:type_name -> holdfast.v1.SessionTag
-	38, // 6: holdfast.v1.PutResponse.header:type_name -> holdfast.v1.Header
-	39, // 7: holdfast.v1.PutResponse.current:type_name -> holdfast.v1.Entry
-	39, // 8: holdfast.v1.PutResponse.previous:type_name -> holdfast.v1.Entry
-	41, // 9: holdfast.v1.DeleteRequest.condition:type_name -> holdfast.v1.Condition
-	42, // 10: holdfast.v1.DeleteRequest.session:type_name -> holdfast.v1.SessionTag
-	38, // 11: holdfast.v1.DeleteResponse.header:type_name -> holdfast.v1.Header
-	39, // 12: holdfast.v1.DeleteResponse.current:type_name -> holdfast.v1.Entry
-	39, // 13: holdfast.v1.DeleteResponse.previous:type_name -> holdfast.v1.Entry
-	43, // 14: holdfast.v1.DeleteResponse.points:type_name -> holdfast.v1.ReadPoint
-	42, // 15: holdfast.v1.IncrementRequest.session:type_name -> holdfast.v1.SessionTag
-	38, // 16: holdfast.v1.IncrementResponse.header:type_name -> holdfast.v1.Header
+	40, // 0: holdfast.v1.GetRequest.read:type_name -> holdfast.v1.ReadOptions
+	41, // 1: holdfast.v1.GetResponse.header:type_name -> holdfast.v1.Header
+	42, // 2: holdfast.v1.GetResponse.entry:type_name -> holdfast.v1.Entry
+	43, // 3: holdfast.v1.GetResponse.staleness:type_name -> holdfast.v1.Staleness
+	44, // 4: holdfast.v1.PutRequest.condition:type_name -> holdfast.v1.Condition
+	45, // 5: holdfast.v1.PutRequest.session:type_name -> holdfast.v1.SessionTag
+	41, // 6: holdfast.v1.PutResponse.header:type_name -> holdfast.v1.Header
+	42, // 7: holdfast.v1.PutResponse.current:type_name -> holdfast.v1.Entry
+	42, // 8: holdfast.v1.PutResponse.previous:type_name -> holdfast.v1.Entry
+	44, // 9: holdfast.v1.DeleteRequest.condition:type_name -> holdfast.v1.Condition
+	45, // 10: holdfast.v1.DeleteRequest.session:type_name -> holdfast.v1.SessionTag
+	41, // 11: holdfast.v1.DeleteResponse.header:type_name -> holdfast.v1.Header
+	42, // 12: holdfast.v1.DeleteResponse.current:type_name -> holdfast.v1.Entry
+	42, // 13: holdfast.v1.DeleteResponse.previous:type_name -> holdfast.v1.Entry
+	46, // 14: holdfast.v1.DeleteResponse.points:type_name -> holdfast.v1.ReadPoint
+	45, // 15: holdfast.v1.IncrementRequest.session:type_name -> holdfast.v1.SessionTag
+	41, // 16: holdfast.v1.IncrementResponse.header:type_name -> holdfast.v1.Header
 	0,  // 17: holdfast.v1.Compare.operator:type_name -> holdfast.v1.Compare.Operator
-	44, // 18: holdfast.v1.Compare.guard:type_name -> holdfast.v1.Guard
-	14, // 19: holdfast.v1.TxnOperation.get:type_name -> holdfast.v1.TxnGet
-	15, // 20: holdfast.v1.TxnOperation.put:type_name -> holdfast.v1.TxnPut
-	16, // 21: holdfast.v1.TxnOperation.delete:type_name -> holdfast.v1.TxnDelete
-	17, // 22: holdfast.v1.TxnOperation.increment:type_name -> holdfast.v1.TxnIncrement
-	13, // 23: holdfast.v1.TxnOperation.delete_range:type_name -> holdfast.v1.TxnDeleteRange
-	12, // 24: holdfast.v1.TxnOperation.get_range:type_name -> holdfast.v1.TxnGetRange
-	10, // 25: holdfast.v1.TxnRequest.compares:type_name -> holdfast.v1.Compare
-	11, // 26: holdfast.v1.TxnRequest.success:type_name -> holdfast.v1.TxnOperation
-	11, // 27: holdfast.v1.TxnRequest.failure:type_name -> holdfast.v1.TxnOperation
-	42, // 28: holdfast.v1.TxnRequest.session:type_name -> holdfast.v1.SessionTag
-	39, // 29: holdfast.v1.TxnResult.entries:type_name -> holdfast.v1.Entry
-	38, // 30: holdfast.v1.TxnResponse.header:type_name -> holdfast.v1.Header
-	19, // 31: holdfast.v1.TxnResponse.results:type_name -> holdfast.v1.TxnResult
-	43, // 32: holdfast.v1.TxnResponse.points:type_name -> holdfast.v1.ReadPoint
-	45, // 33: holdfast.v1.ItemStatus.error:type_name -> holdfast.v1.ErrorInfo
-	37, // 34: holdfast.v1.BatchGetRequest.read:type_name -> holdfast.v1.ReadOptions
-	21, // 35: holdfast.v1.BatchGetItem.status:type_name -> holdfast.v1.ItemStatus
-	39, // 36: holdfast.v1.BatchGetItem.entry:type_name -> holdfast.v1.Entry
-	40, // 37: holdfast.v1.BatchGetItem.staleness:type_name -> holdfast.v1.Staleness
-	38, // 38: holdfast.v1.BatchGetResponse.header:type_name -> holdfast.v1.Header
-	23, // 39: holdfast.v1.BatchGetResponse.items:type_name -> holdfast.v1.BatchGetItem
-	15, // 40: holdfast.v1.BatchWriteItem.put:type_name -> holdfast.v1.TxnPut
-	16, // 41: holdfast.v1.BatchWriteItem.delete:type_name -> holdfast.v1.TxnDelete
-	17, // 42: holdfast.v1.BatchWriteItem.increment:type_name -> holdfast.v1.TxnIncrement
-	41, // 43: holdfast.v1.BatchWriteItem.condition:type_name -> holdfast.v1.Condition
-	25, // 44: holdfast.v1.BatchWriteRequest.items:type_name -> holdfast.v1.BatchWriteItem
-	42, // 45: holdfast.v1.BatchWriteRequest.session:type_name -> holdfast.v1.SessionTag
-	21, // 46: holdfast.v1.BatchWriteResult.status:type_name -> holdfast.v1.ItemStatus
-	39, // 47: holdfast.v1.BatchWriteResult.current:type_name -> holdfast.v1.Entry
-	39, // 48: holdfast.v1.BatchWriteResult.previous:type_name -> holdfast.v1.Entry
-	38, // 49: holdfast.v1.BatchWriteResponse.header:type_name -> holdfast.v1.Header
-	27, // 50: holdfast.v1.BatchWriteResponse.results:type_name -> holdfast.v1.BatchWriteResult
-	37, // 51: holdfast.v1.ScanRequest.read:type_name -> holdfast.v1.ReadOptions
-	38, // 52: holdfast.v1.ScanResponse.header:type_name -> holdfast.v1.Header
-	39, // 53: holdfast.v1.ScanResponse.entries:type_name -> holdfast.v1.Entry
-	43, // 54: holdfast.v1.ScanResponse.points:type_name -> holdfast.v1.ReadPoint
-	40, // 55: holdfast.v1.ScanResponse.staleness:type_name -> holdfast.v1.Staleness
-	32, // 56: holdfast.v1.WatchRequest.create:type_name -> holdfast.v1.WatchCreate
-	33, // 57: holdfast.v1.WatchRequest.cancel:type_name -> holdfast.v1.WatchCancel
-	34, // 58: holdfast.v1.WatchRequest.progress:type_name -> holdfast.v1.WatchProgress
-	1,  // 59: holdfast.v1.WatchEvent.kind:type_name -> holdfast.v1.WatchEvent.Kind
-	39, // 60: holdfast.v1.WatchEvent.entry:type_name -> holdfast.v1.Entry
-	39, // 61: holdfast.v1.WatchEvent.previous:type_name -> holdfast.v1.Entry
-	38, // 62: holdfast.v1.WatchResponse.header:type_name -> holdfast.v1.Header
-	45, // 63: holdfast.v1.WatchResponse.cancel_error:type_name -> holdfast.v1.ErrorInfo
-	35, // 64: holdfast.v1.WatchResponse.events:type_name -> holdfast.v1.WatchEvent
-	2,  // 65: holdfast.v1.Kv.Get:input_type -> holdfast.v1.GetRequest
-	4,  // 66: holdfast.v1.Kv.Put:input_type -> holdfast.v1.PutRequest
-	6,  // 67: holdfast.v1.Kv.Delete:input_type -> holdfast.v1.DeleteRequest
-	8,  // 68: holdfast.v1.Kv.Increment:input_type -> holdfast.v1.IncrementRequest
-	18, // 69: holdfast.v1.Kv.Txn:input_type -> holdfast.v1.TxnRequest
-	22, // 70: holdfast.v1.Kv.BatchGet:input_type -> holdfast.v1.BatchGetRequest
-	26, // 71: holdfast.v1.Kv.BatchWrite:input_type -> holdfast.v1.BatchWriteRequest
-	29, // 72: holdfast.v1.Kv.Scan:input_type -> holdfast.v1.ScanRequest
-	31, // 73: holdfast.v1.Kv.Watch:input_type -> holdfast.v1.WatchRequest
-	3,  // 74: holdfast.v1.Kv.Get:output_type -> holdfast.v1.GetResponse
-	5,  // 75: holdfast.v1.Kv.Put:output_type -> holdfast.v1.PutResponse
-	7,  // 76: holdfast.v1.Kv.Delete:output_type -> holdfast.v1.DeleteResponse
-	9,  // 77: holdfast.v1.Kv.Increment:output_type -> holdfast.v1.IncrementResponse
-	20, // 78: holdfast.v1.Kv.Txn:output_type -> holdfast.v1.TxnResponse
-	24, // 79: holdfast.v1.Kv.BatchGet:output_type -> holdfast.v1.BatchGetResponse
-	28, // 80: holdfast.v1.Kv.BatchWrite:output_type -> holdfast.v1.BatchWriteResponse
-	30, // 81: holdfast.v1.Kv.Scan:output_type -> holdfast.v1.ScanResponse
-	36, // 82: holdfast.v1.Kv.Watch:output_type -> holdfast.v1.WatchResponse
-	74, // [74:83] is the sub-list for method output_type
-	65, // [65:74] is the sub-list for method input_type
-	65, // [65:65] is the sub-list for extension type_name
-	65, // [65:65] is the sub-list for extension extendee
-	0,  // [0:65] is the sub-list for field type_name
+	47, // 18: holdfast.v1.Compare.guard:type_name -> holdfast.v1.Guard
+	11, // 19: holdfast.v1.Compare.interval:type_name -> holdfast.v1.CompareInterval
+	12, // 20: holdfast.v1.CompareInterval.digest:type_name -> holdfast.v1.KeysDigest
+	16, // 21: holdfast.v1.TxnOperation.get:type_name -> holdfast.v1.TxnGet
+	17, // 22: holdfast.v1.TxnOperation.put:type_name -> holdfast.v1.TxnPut
+	18, // 23: holdfast.v1.TxnOperation.delete:type_name -> holdfast.v1.TxnDelete
+	19, // 24: holdfast.v1.TxnOperation.increment:type_name -> holdfast.v1.TxnIncrement
+	15, // 25: holdfast.v1.TxnOperation.delete_range:type_name -> holdfast.v1.TxnDeleteRange
+	14, // 26: holdfast.v1.TxnOperation.get_range:type_name -> holdfast.v1.TxnGetRange
+	20, // 27: holdfast.v1.TxnOperation.expiring_increment:type_name -> holdfast.v1.TxnExpiringIncrement
+	10, // 28: holdfast.v1.TxnRequest.compares:type_name -> holdfast.v1.Compare
+	13, // 29: holdfast.v1.TxnRequest.success:type_name -> holdfast.v1.TxnOperation
+	13, // 30: holdfast.v1.TxnRequest.failure:type_name -> holdfast.v1.TxnOperation
+	45, // 31: holdfast.v1.TxnRequest.session:type_name -> holdfast.v1.SessionTag
+	42, // 32: holdfast.v1.TxnResult.entries:type_name -> holdfast.v1.Entry
+	12, // 33: holdfast.v1.TxnResult.digest:type_name -> holdfast.v1.KeysDigest
+	41, // 34: holdfast.v1.TxnResponse.header:type_name -> holdfast.v1.Header
+	22, // 35: holdfast.v1.TxnResponse.results:type_name -> holdfast.v1.TxnResult
+	46, // 36: holdfast.v1.TxnResponse.points:type_name -> holdfast.v1.ReadPoint
+	48, // 37: holdfast.v1.ItemStatus.error:type_name -> holdfast.v1.ErrorInfo
+	40, // 38: holdfast.v1.BatchGetRequest.read:type_name -> holdfast.v1.ReadOptions
+	24, // 39: holdfast.v1.BatchGetItem.status:type_name -> holdfast.v1.ItemStatus
+	42, // 40: holdfast.v1.BatchGetItem.entry:type_name -> holdfast.v1.Entry
+	43, // 41: holdfast.v1.BatchGetItem.staleness:type_name -> holdfast.v1.Staleness
+	41, // 42: holdfast.v1.BatchGetResponse.header:type_name -> holdfast.v1.Header
+	26, // 43: holdfast.v1.BatchGetResponse.items:type_name -> holdfast.v1.BatchGetItem
+	17, // 44: holdfast.v1.BatchWriteItem.put:type_name -> holdfast.v1.TxnPut
+	18, // 45: holdfast.v1.BatchWriteItem.delete:type_name -> holdfast.v1.TxnDelete
+	19, // 46: holdfast.v1.BatchWriteItem.increment:type_name -> holdfast.v1.TxnIncrement
+	20, // 47: holdfast.v1.BatchWriteItem.expiring_increment:type_name -> holdfast.v1.TxnExpiringIncrement
+	44, // 48: holdfast.v1.BatchWriteItem.condition:type_name -> holdfast.v1.Condition
+	28, // 49: holdfast.v1.BatchWriteRequest.items:type_name -> holdfast.v1.BatchWriteItem
+	45, // 50: holdfast.v1.BatchWriteRequest.session:type_name -> holdfast.v1.SessionTag
+	24, // 51: holdfast.v1.BatchWriteResult.status:type_name -> holdfast.v1.ItemStatus
+	42, // 52: holdfast.v1.BatchWriteResult.current:type_name -> holdfast.v1.Entry
+	42, // 53: holdfast.v1.BatchWriteResult.previous:type_name -> holdfast.v1.Entry
+	41, // 54: holdfast.v1.BatchWriteResponse.header:type_name -> holdfast.v1.Header
+	30, // 55: holdfast.v1.BatchWriteResponse.results:type_name -> holdfast.v1.BatchWriteResult
+	40, // 56: holdfast.v1.ScanRequest.read:type_name -> holdfast.v1.ReadOptions
+	41, // 57: holdfast.v1.ScanResponse.header:type_name -> holdfast.v1.Header
+	42, // 58: holdfast.v1.ScanResponse.entries:type_name -> holdfast.v1.Entry
+	46, // 59: holdfast.v1.ScanResponse.points:type_name -> holdfast.v1.ReadPoint
+	43, // 60: holdfast.v1.ScanResponse.staleness:type_name -> holdfast.v1.Staleness
+	35, // 61: holdfast.v1.WatchRequest.create:type_name -> holdfast.v1.WatchCreate
+	36, // 62: holdfast.v1.WatchRequest.cancel:type_name -> holdfast.v1.WatchCancel
+	37, // 63: holdfast.v1.WatchRequest.progress:type_name -> holdfast.v1.WatchProgress
+	1,  // 64: holdfast.v1.WatchEvent.kind:type_name -> holdfast.v1.WatchEvent.Kind
+	42, // 65: holdfast.v1.WatchEvent.entry:type_name -> holdfast.v1.Entry
+	42, // 66: holdfast.v1.WatchEvent.previous:type_name -> holdfast.v1.Entry
+	41, // 67: holdfast.v1.WatchResponse.header:type_name -> holdfast.v1.Header
+	48, // 68: holdfast.v1.WatchResponse.cancel_error:type_name -> holdfast.v1.ErrorInfo
+	38, // 69: holdfast.v1.WatchResponse.events:type_name -> holdfast.v1.WatchEvent
+	2,  // 70: holdfast.v1.Kv.Get:input_type -> holdfast.v1.GetRequest
+	4,  // 71: holdfast.v1.Kv.Put:input_type -> holdfast.v1.PutRequest
+	6,  // 72: holdfast.v1.Kv.Delete:input_type -> holdfast.v1.DeleteRequest
+	8,  // 73: holdfast.v1.Kv.Increment:input_type -> holdfast.v1.IncrementRequest
+	21, // 74: holdfast.v1.Kv.Txn:input_type -> holdfast.v1.TxnRequest
+	25, // 75: holdfast.v1.Kv.BatchGet:input_type -> holdfast.v1.BatchGetRequest
+	29, // 76: holdfast.v1.Kv.BatchWrite:input_type -> holdfast.v1.BatchWriteRequest
+	32, // 77: holdfast.v1.Kv.Scan:input_type -> holdfast.v1.ScanRequest
+	34, // 78: holdfast.v1.Kv.Watch:input_type -> holdfast.v1.WatchRequest
+	3,  // 79: holdfast.v1.Kv.Get:output_type -> holdfast.v1.GetResponse
+	5,  // 80: holdfast.v1.Kv.Put:output_type -> holdfast.v1.PutResponse
+	7,  // 81: holdfast.v1.Kv.Delete:output_type -> holdfast.v1.DeleteResponse
+	9,  // 82: holdfast.v1.Kv.Increment:output_type -> holdfast.v1.IncrementResponse
+	23, // 83: holdfast.v1.Kv.Txn:output_type -> holdfast.v1.TxnResponse
+	27, // 84: holdfast.v1.Kv.BatchGet:output_type -> holdfast.v1.BatchGetResponse
+	31, // 85: holdfast.v1.Kv.BatchWrite:output_type -> holdfast.v1.BatchWriteResponse
+	33, // 86: holdfast.v1.Kv.Scan:output_type -> holdfast.v1.ScanResponse
+	39, // 87: holdfast.v1.Kv.Watch:output_type -> holdfast.v1.WatchResponse
+	79, // [79:88] is the sub-list for method output_type
+	70, // [70:79] is the sub-list for method input_type
+	70, // [70:70] is the sub-list for extension type_name
+	70, // [70:70] is the sub-list for extension extendee
+	0,  // [0:70] is the sub-list for field type_name
 }
 
 func init() { file_holdfast_v1_kv_proto_init() }
@@ -3454,22 +3734,25 @@ func file_holdfast_v1_kv_proto_init() {
 		(*Compare_LeaseId)(nil),
 		(*Compare_Exists)(nil),
 		(*Compare_Guard)(nil),
+		(*Compare_Interval)(nil),
 	}
-	file_holdfast_v1_kv_proto_msgTypes[9].OneofWrappers = []any{
+	file_holdfast_v1_kv_proto_msgTypes[11].OneofWrappers = []any{
 		(*TxnOperation_Get)(nil),
 		(*TxnOperation_Put)(nil),
 		(*TxnOperation_Delete)(nil),
 		(*TxnOperation_Increment)(nil),
 		(*TxnOperation_DeleteRange)(nil),
 		(*TxnOperation_GetRange)(nil),
+		(*TxnOperation_ExpiringIncrement)(nil),
 	}
-	file_holdfast_v1_kv_proto_msgTypes[13].OneofWrappers = []any{}
-	file_holdfast_v1_kv_proto_msgTypes[23].OneofWrappers = []any{
+	file_holdfast_v1_kv_proto_msgTypes[15].OneofWrappers = []any{}
+	file_holdfast_v1_kv_proto_msgTypes[26].OneofWrappers = []any{
 		(*BatchWriteItem_Put)(nil),
 		(*BatchWriteItem_Delete)(nil),
 		(*BatchWriteItem_Increment)(nil),
+		(*BatchWriteItem_ExpiringIncrement)(nil),
 	}
-	file_holdfast_v1_kv_proto_msgTypes[29].OneofWrappers = []any{
+	file_holdfast_v1_kv_proto_msgTypes[32].OneofWrappers = []any{
 		(*WatchRequest_Create)(nil),
 		(*WatchRequest_Cancel)(nil),
 		(*WatchRequest_Progress)(nil),
@@ -3480,7 +3763,7 @@ func file_holdfast_v1_kv_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_holdfast_v1_kv_proto_rawDesc), len(file_holdfast_v1_kv_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   35,
+			NumMessages:   38,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
