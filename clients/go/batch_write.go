@@ -53,6 +53,9 @@ func (c *Client) BatchWrite(ctx context.Context, ops ...Op) ([]WriteResult, erro
 		}
 		writes, whole.last = writes[count:], k.last
 	}
+	for i := range results {
+		results[i].Err = explainRefusal(results[i].Err, ops[i].recentFeature())
+	}
 	return results, nil
 }
 
@@ -80,7 +83,11 @@ func (op *Op) item() (*pb.BatchWriteItem, error) {
 	case opDelete:
 		item.Operation = &pb.BatchWriteItem_Delete{Delete: op.delete()}
 	case opIncrement:
-		item.Operation = &pb.BatchWriteItem_Increment{Increment: op.increment()}
+		if op.hasTTL() {
+			item.Operation = &pb.BatchWriteItem_ExpiringIncrement{ExpiringIncrement: op.expiringIncrement()}
+		} else {
+			item.Operation = &pb.BatchWriteItem_Increment{Increment: op.increment()}
+		}
 	case opDeleteRange:
 		return nil, invalid("BatchWrite cannot delete an interval; use Txn")
 	default:

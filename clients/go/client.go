@@ -30,6 +30,7 @@ type shared struct {
 	contenders sync.WaitGroup
 	mutex      sync.Mutex
 	children   map[string]*Client
+	contention contentionTable
 }
 
 // Connect returns a client for the cluster at the comma-separated "host:port" endpoints. List

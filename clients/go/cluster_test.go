@@ -25,6 +25,7 @@ func TestCluster(t *testing.T) {
 		{"large values", testLargeValues}, {"leases", testLeases}, {"locks", testLocks},
 		{"guards", testGuards}, {"queues", testQueues}, {"stubs", testStubs},
 		{"across ranges", testAcrossRanges}, {"routing", testRouting},
+		{"contention", testContention}, {"prefixes", testPrefixes}, {"initial TTL", testInitialTTL}, {"follow", testFollow},
 		{"re-created keyspace", testRecreatedKeyspace}, {"README", testReadme}, {"faults", testFaults},
 	} {
 		before := runtime.NumGoroutine()

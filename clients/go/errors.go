@@ -18,6 +18,10 @@ var (
 	ErrConditionFailed = errors.New("condition failed")
 	// ErrUnavailable means that no node could serve the request in time.
 	ErrUnavailable = errors.New("unavailable")
+	// ErrContention means that [Client.Update] or [Client.Transact] ran out of time because others kept
+	// changing its keys. Nothing was written. The error also matches [ErrUnavailable] and
+	// [context.DeadlineExceeded].
+	ErrContention = errors.New("contention")
 	// ErrOverloaded means that the server kept rejecting the request because of load or a rate limit.
 	ErrOverloaded = errors.New("overloaded")
 	// ErrInvalid means that an argument is missing or invalid.
@@ -36,8 +40,7 @@ var (
 	ErrFutureRevision = errors.New("future revision")
 	// ErrDiskFull means that a disk is almost full, or that the keyspace has reached its quota.
 	ErrDiskFull = errors.New("disk full or quota reached")
-	// ErrLeaseNotFound means that the lease has expired, was revoked or never existed, or that the key
-	// lacks its {tag}. [Error.Message] says which.
+	// ErrLeaseNotFound means that the lease has expired, was revoked or never existed.
 	ErrLeaseNotFound = errors.New("lease not found")
 	// ErrLeaseLost means that a [Lease] can no longer be assumed to exist.
 	ErrLeaseLost = errors.New("lease lost")
@@ -93,6 +96,9 @@ func (e *Error) Error() string {
 
 // Unwrap returns the kind of the error and what ended the request.
 func (e *Error) Unwrap() []error {
+	if e.kind == ErrContention {
+		return []error{e.kind, ErrUnavailable, e.cause}
+	}
 	if e.cause == nil {
 		return []error{e.kind}
 	}
@@ -117,6 +123,18 @@ func (e *ConditionError) Unwrap() error { return ErrConditionFailed }
 
 func invalid(format string, arguments ...any) *Error {
 	return &Error{kind: ErrInvalid, Message: fmt.Sprintf(format, arguments...)}
+}
+
+// explainRefusal adds the required version to the error with which an older server refuses a feature,
+// because its own message is about a field that the program has not set. An empty feature means none.
+func explainRefusal(err error, feature string) error {
+	e, ok := err.(*Error)
+	if !ok || feature == "" || e.kind != ErrInvalid || !e.isFromNode() {
+		return err
+	}
+	explained := *e
+	explained.Message += " (servers before Holdfast 0.4.0 do not support " + feature + ")"
+	return &explained
 }
 
 // malformed is the error for a response that does not fit its request.

@@ -2,7 +2,6 @@ package holdfast
 
 import (
 	"context"
-	"errors"
 	"iter"
 	"time"
 )
@@ -29,30 +28,30 @@ func (c *Client) ScanAndWatch(ctx context.Context, watch Watch, options ...ReadO
 
 // Follow returns all keys that start with prefix, sorted: now, and again after every change. Each state
 // existed at one moment, so it never has half a transaction. None is older than the one before, but
-// states in between may be skipped. The prefix is read again for each, at most every 100 ms.
+// states in between may be skipped. There is at most one state per 100 ms.
 //
-// After the first state, it reconnects for as long as ctx lasts. An error is the last element.
+// It keeps the keys in memory, applies the events of one watch, and has the cluster confirm each state. If
+// the keys change too fast for that, it reads the prefix again. It always does so with more than 100,000
+// keys, and before Holdfast 0.4.0.
+//
+// After the first state, it reconnects for as long as ctx lasts. An error is the last element. To notice
+// an outage meanwhile, use [Client.FollowWithStatus].
 func (c *Client) Follow(ctx context.Context, prefix string) iter.Seq2[[]Entry, error] {
+	states, _ := c.FollowWithStatus(ctx, prefix)
+	return states
+}
+
+// FollowWithStatus is like [Client.Follow], and also returns a function that reports whether the latest
+// state is outdated. That function sends no request, and any goroutine can call it at any time. It
+// describes one loop over the states, so do not run several at once.
+func (c *Client) FollowWithStatus(ctx context.Context, prefix string) (iter.Seq2[[]Entry, error], func() FollowStatus) {
+	tracker := &statusTracker{since: time.Now()}
 	return func(yield func([]Entry, error) bool) {
-		for hasState := false; ; {
-			next := time.Now().Add(minScanInterval)
-			watch := Watch{Prefix: prefix}
-			entries, err := c.collect(ctx, &watch, Snapshot())
-			if err == nil {
-				if hasState = true; !yield(entries, nil) {
-					return
-				}
-				err = c.awaitChange(ctx, watch)
-			}
-			if err == nil || errors.Is(err, ErrCompacted) || isOutage(err) && hasState {
-				err = sleep(ctx, time.Until(next))
-			}
-			if err != nil {
-				yield(nil, err)
-				return
-			}
+		f := &follower{client: c, prefix: prefix, tracker: tracker}
+		if err := f.run(ctx, yield); err != nil {
+			yield(nil, err)
 		}
-	}
+	}, tracker.status
 }
 
 // collect reads the prefix of watch, and makes watch start after that scan.
@@ -65,16 +64,6 @@ func (c *Client) collect(ctx context.Context, watch *Watch, options ...ReadOptio
 		entries = append(entries, entry)
 	}
 	return entries, nil
-}
-
-func (c *Client) awaitChange(ctx context.Context, watch Watch) error {
-	watcher, err := c.Watch(ctx, watch)
-	if err != nil {
-		return err
-	}
-	defer watcher.Close()
-	_, err = watcher.Next(ctx)
-	return err
 }
 
 func sleep(ctx context.Context, pause time.Duration) error {

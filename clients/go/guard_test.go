@@ -48,7 +48,7 @@ func TestBadGuardsAndOptionsAreRejectedBeforeSending(t *testing.T) {
 	for _, err := range []error{
 		failure(c.Put(ctx, "k", nil, WithGuard(Guard{}))),
 		failure(c.Put(ctx, "k", nil, WithGuard(guard), WithGuard(guard))),
-		failure(c.Increment(ctx, "k", 1, WithGuard(guard), WithTTL(time.Hour))),
+		failure(c.Increment(ctx, "k", 1, WithGuard(guard), KeepExpiry())),
 		failure(c.BatchWrite(ctx, OpPut("k", nil, WithGuard(guard)))),
 		failure(c.Txn(ctx, Txn{Then: []Op{OpPut("k", nil, WithGuard(guard))}})),
 		failure(c.Txn(ctx, Txn{If: []Compare{CompareGuard(guard), Absent("k"), CompareGuard(guard)}})),

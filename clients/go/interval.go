@@ -22,6 +22,7 @@ func OpGetPrefix(prefix string, limit int) Op { return OpGetRange(prefix, prefix
 
 // OpDeleteRange deletes the keys from start up to but excluding end in a transaction. An empty end
 // means no upper bound. With more than 100,000 keys, the transaction fails with [ErrInvalid].
+// From Holdfast 0.4.0, later operations can put keys of the interval, and so replace its contents.
 func OpDeleteRange(start, end string) Op {
 	return Op{kind: opDeleteRange, key: cmp.Or(start, lowestKey), end: end}
 }
@@ -52,6 +53,11 @@ func (c *Client) deletePrefixIf(ctx context.Context, prefix string, guard ...Com
 		return 0, err
 	}
 	return head(details.Counts), nil
+}
+
+// deletesInInterval reports whether op deletes an interval that contains key.
+func (op Op) deletesInInterval(key string) bool {
+	return op.kind == opDeleteRange && op.key <= key && (op.end == "" || key < op.end)
 }
 
 // prefixEnd returns the first key after all that start with prefix, or "" if there is none.

@@ -16,8 +16,8 @@ type Lease struct {
 	id     LeaseID
 }
 
-// GrantLease creates a lease that expires ttl after its last renewal. key selects its range: you can
-// attach keys with the same {tag}, or any key if the keyspace has one range that never splits. ctx
+// GrantLease creates a lease that expires ttl after its last renewal. key selects its range. You can
+// attach any keys, and those with the same {tag} are faster. Before Holdfast 0.4.0, they need that tag. ctx
 // applies only to the grant. After [ErrOutcomeUnknown], a lease without keys may exist until its TTL is over.
 func (c *Client) GrantLease(ctx context.Context, key string, ttl time.Duration) (*Lease, error) {
 	if err := checkKey(key); err != nil {

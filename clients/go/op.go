@@ -27,6 +27,7 @@ type Op struct {
 	value      []byte
 	delta      int64
 	ttl        *uint64
+	initialTTL uint64
 	lease      LeaseID
 	condition  *pb.Condition
 	previous   bool
@@ -38,11 +39,20 @@ type Op struct {
 // A WriteOption modifies a write.
 type WriteOption func(Op) Op
 
-// WithTTL makes the key of a put, or of [Client.Increment], expire after ttl, which is at least 1 s.
+// WithTTL makes the key of a put or increment expire after ttl, which is at least 1 s.
 func WithTTL(ttl time.Duration) WriteOption {
 	return func(op Op) Op {
 		ms := toMillis(ttl)
 		op.ttl, op.err = &ms, cmp.Or(op.err, checkTTL(ttl))
+		return op
+	}
+}
+
+// InitialTTL makes the key expire after ttl, which is at least 1 s, only if this put, increment or update
+// creates it. An existing key keeps its expiry time or lease. It requires Holdfast 0.4.0.
+func InitialTTL(ttl time.Duration) WriteOption {
+	return func(op Op) Op {
+		op.initialTTL, op.err = toMillis(ttl), cmp.Or(op.err, checkTTL(ttl))
 		return op
 	}
 }
@@ -113,6 +123,12 @@ func OpDelete(key string, options ...WriteOption) Op {
 // OpIncrement adds delta to a number that is stored as decimal text.
 func OpIncrement(key string, delta int64) Op { return Op{kind: opIncrement, key: key, delta: delta} }
 
+// OpIncrementWith is like [OpIncrement], and takes [WithTTL] or [InitialTTL]. Both require Holdfast 0.4.0
+// here.
+func OpIncrementWith(key string, delta int64, options ...WriteOption) Op {
+	return OpIncrement(key, delta).with(options)
+}
+
 // OpGet reads a key in a transaction.
 func OpGet(key string) Op { return Op{kind: opGet, key: key} }
 
@@ -140,12 +156,12 @@ func (op *Op) check() error {
 		return op.err
 	case op.keepExpiry && (op.kind != opPut || op.ttl != nil || op.lease != 0):
 		return invalid("KeepExpiry applies only to a put without WithTTL and WithLease")
-	case op.kind == opDelete && (op.ttl != nil || op.lease != 0):
+	case op.initialTTL != 0 && (op.ttl != nil || op.lease != 0 || op.keepExpiry):
+		return invalid("InitialTTL cannot be combined with WithTTL, WithLease or KeepExpiry")
+	case op.kind == opDelete && (op.hasTTL() || op.lease != 0):
 		return invalid("a delete cannot have a TTL or lease")
 	case op.kind == opIncrement && (op.lease != 0 || op.condition != nil || op.previous):
-		return invalid("an increment accepts only the options WithTTL and WithGuard")
-	case op.kind == opIncrement && op.ttl != nil && op.guard != nil:
-		return invalid("a guarded increment cannot have a TTL; use Update or Txn")
+		return invalid("an increment accepts only the options WithTTL, InitialTTL and WithGuard")
 	}
 	return cmp.Or(
 		checkKey(op.key),
@@ -155,6 +171,19 @@ func (op *Op) check() error {
 }
 
 func (op Op) isRead() bool { return op.kind == opGet || op.kind == opGetRange }
+
+func (op Op) hasTTL() bool { return op.ttl != nil || op.initialTTL != 0 }
+
+// recentFeature returns what a step or batch item needs of Holdfast 0.4.0, for [explainRefusal].
+func (op Op) recentFeature() string {
+	switch {
+	case op.initialTTL != 0:
+		return "InitialTTL"
+	case op.kind == opIncrement && op.ttl != nil:
+		return "WithTTL for an increment in a transaction, in a batch or with a guard"
+	}
+	return ""
+}
 
 func (op Op) hasSingleKey() bool {
 	return op.end == "" && op.kind != opGetRange && op.kind != opDeleteRange
@@ -166,9 +195,9 @@ func (op *Op) size() int {
 	return len(op.key) + len(op.end) + len(op.value) + len(op.condition.GetIfValue()) + overhead
 }
 
-// ttlMillis is 0 for KeepExpiry, so that servers that lack the option reject the put.
+// ttlMillis is 0 for KeepExpiry and InitialTTL, so that servers that lack the option reject the write.
 func (op *Op) ttlMillis() *uint64 {
-	if op.keepExpiry {
+	if op.keepExpiry || op.initialTTL != 0 {
 		return new(uint64)
 	}
 	return op.ttl
@@ -186,7 +215,7 @@ func (op *Op) guarded(key []byte) (*pb.Condition, place) {
 func (op *Op) put() *pb.TxnPut {
 	return &pb.TxnPut{
 		Key: []byte(op.key), Value: op.value, TtlMs: op.ttlMillis(), LeaseId: uint64(op.lease),
-		ReturnPrevious: op.previous, KeepExpiry: op.keepExpiry,
+		ReturnPrevious: op.previous, KeepExpiry: op.keepExpiry, InitialTtlMs: op.initialTTL,
 	}
 }
 
@@ -196,4 +225,8 @@ func (op *Op) delete() *pb.TxnDelete {
 
 func (op *Op) increment() *pb.TxnIncrement {
 	return &pb.TxnIncrement{Key: []byte(op.key), Delta: op.delta}
+}
+
+func (op *Op) expiringIncrement() *pb.TxnExpiringIncrement {
+	return &pb.TxnExpiringIncrement{Key: []byte(op.key), Delta: op.delta, TtlMs: *op.ttlMillis(), InitialTtlMs: op.initialTTL}
 }

@@ -63,14 +63,25 @@ func firstKey(message any) []byte {
 		return head(m.Keys)
 	case *pb.BatchWriteRequest:
 		item := head(m.Items)
-		return anyKey(item.GetPut(), item.GetDelete(), item.GetIncrement())
+		return anyKey(item.GetPut(), item.GetDelete(), item.GetIncrement(), item.GetExpiringIncrement())
 	case *pb.TxnRequest:
 		op := head(m.Success)
-		return anyKey(head(m.Compares), op.GetGet(), op.GetPut(), op.GetDelete(), op.GetIncrement())
+		return anyKey(firstKeyCompare(m.Compares), op.GetGet(), op.GetPut(), op.GetDelete(), op.GetIncrement(),
+			op.GetExpiringIncrement(), head(m.Compares))
 	case keyed:
 		return m.GetKey()
 	case interface{ GetName() []byte }:
 		return m.GetName()
+	}
+	return nil
+}
+
+// firstKeyCompare returns the first compare that is not about an interval, or nil.
+func firstKeyCompare(compares []*pb.Compare) *pb.Compare {
+	for _, compare := range compares {
+		if compare.GetInterval() == nil {
+			return compare
+		}
 	}
 	return nil
 }

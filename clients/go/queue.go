@@ -14,6 +14,7 @@ const (
 	maxSlots          = 1000
 	maxParties        = 2000
 	maxQueueNameBytes = 200
+	maxConflictPause  = 500 * time.Millisecond
 	// maxQuiet bounds the wait for an event before the queue is read again, unless the TTL is longer.
 	maxQuiet = 10 * time.Minute
 )

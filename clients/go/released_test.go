@@ -50,7 +50,9 @@ func checkRelease(t *testing.T, archive string) {
 			t.Skip("HOLDFAST_BINARY is not set")
 		}
 		t.Setenv("HOLDFAST_BINARY", must(filepath.Abs(os.Getenv("HOLDFAST_BINARY"))))
-		output := runIn(t, released, "go", "test", "-count=1", "-v", "-run=^TestCluster$", "-skip=/(README|faults|large)")
+		// The last of these expects that a lease refuses keys of other ranges, which it no longer does.
+		const skip = "-skip=/(README|faults|large)|/across_ranges/a_live_lease_asks_for_a_tag"
+		output := runIn(t, released, "go", "test", "-count=1", "-v", "-run=^TestCluster$", skip)
 		equal(t, strings.Contains(output, "PASS: TestCluster/locks"), true)
 	})
 }

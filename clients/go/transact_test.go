@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -33,7 +32,7 @@ func testAcrossRanges(t *testing.T, nodes *cluster, c *Client) {
 	t.Run("transfers keep the total", func(t *testing.T) { testTransfers(t, c) })
 	t.Run("a function sees no mixed state", func(t *testing.T) { testNoMixedState(t, c) })
 	t.Run("a function reads its writes", func(t *testing.T) { testOwnWrites(t, c) })
-	t.Run("a live lease asks for a tag", func(t *testing.T) { testLeaseAsksForTag(t, c) })
+	t.Run("a lease takes any keys", func(t *testing.T) { testLeaseTakesAnyKeys(t, c) })
 }
 
 // deposit adds 100 to ten keys of several ranges.
@@ -173,14 +172,21 @@ func testOwnWrites(t *testing.T, c *Client) {
 	is(t, failure(finished.Get("o/a")), ErrClosed)
 }
 
-func testLeaseAsksForTag(t *testing.T, c *Client) {
-	lease := must(c.GrantLease(t.Context(), "l/0", time.Minute))
-	var err error
-	for i := 0; i < 10 && err == nil; i++ {
-		_, err = c.Put(t.Context(), fmt.Sprint("l/", i), nil, WithLease(lease.ID()))
+func testLeaseTakesAnyKeys(t *testing.T, c *Client) {
+	ctx := t.Context()
+	lease := must(c.GrantLease(ctx, "l/0", time.Minute))
+	for i := range 10 {
+		must(c.Put(ctx, fmt.Sprint("l/", i), nil, WithLease(lease.ID())))
 	}
-	is(t, err, ErrLeaseNotFound)
-	equal(t, strings.Contains(err.Error(), "{tag}"), true)
+	equal(t, c.Transact(ctx, func(tx *Transaction) error {
+		for i := range 10 {
+			tx.Put(fmt.Sprint("l/tx/", i), nil, WithLease(lease.ID()))
+		}
+		return nil
+	}), nil)
+	equal(t, len(must(c.InspectLease(ctx, lease.ID())).Keys), 20)
+	equal(t, lease.Revoke(ctx), nil)
+	equal(t, len(scanAll(t, c, Scan{Prefix: "l/"})), 0)
 }
 
 func responds(reply any) handler {
@@ -220,7 +226,7 @@ func TestFunctionRunsAgainUntilTheDeadlineButNotInDoubt(t *testing.T) {
 	is(t, c.Transact(t.Context(), func(tx *Transaction) error { runs++; tx.Delete("k"); return nil }), ErrOutcomeUnknown)
 	equal(t, runs, 2)
 	err := c.Transact(within(t, 300*time.Millisecond), func(tx *Transaction) error { runs++; return failure(tx.Get("k")) })
-	is(t, err, ErrUnavailable, context.DeadlineExceeded)
+	is(t, err, ErrContention, ErrUnavailable, context.DeadlineExceeded)
 	equal(t, runs < 30, true)
 }
 
@@ -280,5 +286,7 @@ func TestWatchesStartAtTheTokenAndFollowSurvivesCompaction(t *testing.T) {
 	equal(t, time.Since(begun) >= minScanInterval, true)
 	_, _, err := c.ScanAndWatch(t.Context(), Watch{Prefix: "k"})
 	is(t, err, ErrCompacted)
-	equal(t, fmt.Sprint(tokens.all()), "[token token]")
+	// Follow may have started a second watch in the background.
+	equal(t, len(tokens.all()) >= 2, true)
+	equal(t, fmt.Sprint(slices.Compact(slices.Clone(tokens.all()))), "[token]")
 }

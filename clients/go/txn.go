@@ -157,9 +157,29 @@ func (c *Client) TxnDetailed(ctx context.Context, txn Txn) (TxnDetails, error) {
 		err = k.write(methodTxn, request, request.Session, txn.home(request), &reply)
 	}
 	if err != nil {
-		return TxnDetails{}, err
+		return TxnDetails{}, explainRefusal(err, txn.recentFeature())
 	}
 	return txn.decode(&reply)
+}
+
+// recentFeature returns what the transaction needs of Holdfast 0.4.0, for [explainRefusal].
+func (txn Txn) recentFeature() string {
+	for _, compare := range txn.If {
+		if compare.message.GetInterval() != nil {
+			return "conditions on intervals, which Transaction.Scan uses too"
+		}
+	}
+	for _, branch := range [][]Op{txn.Then, txn.Else} {
+		for i, op := range branch {
+			if feature := op.recentFeature(); feature != "" {
+				return feature
+			}
+			if op.kind == opPut && slices.ContainsFunc(branch[:i], func(earlier Op) bool { return earlier.deletesInInterval(op.key) }) {
+				return "a put into an interval that the transaction deletes"
+			}
+		}
+	}
+	return ""
 }
 
 func (txn Txn) decode(reply *pb.TxnResponse) (TxnDetails, error) {
@@ -196,16 +216,22 @@ func (txn Txn) decode(reply *pb.TxnResponse) (TxnDetails, error) {
 
 // home returns the place of the session. An interval counts only without a single key.
 func (txn Txn) home(request *pb.TxnRequest) place {
-	if len(request.Compares) > 0 {
+	if firstKeyCompare(request.Compares) != nil {
 		return place{key: firstKey(request), isGuard: guardName(request) != nil}
 	}
 	ops := slices.Concat(txn.Then, txn.Else)
 	single := slices.IndexFunc(ops, Op.hasSingleKey)
+	if single < 0 && len(request.Compares) > 0 {
+		return place{key: request.Compares[0].Key}
+	}
 	return place{key: []byte(ops[max(single, 0)].key)}
 }
 
 // encode fills in the request, and reports whether the transaction may write.
 func (txn Txn) encode(request *pb.TxnRequest) (writes bool, _ error) {
+	if err := checkComparedKeys(txn.If); err != nil {
+		return false, err
+	}
 	for _, compare := range txn.If {
 		at, err := len(request.Compares), error(nil)
 		if guard := compare.message.GetGuard(); guard == nil {
@@ -257,7 +283,11 @@ func (op *Op) step() (*pb.TxnOperation, error) {
 		interval := &pb.TxnDeleteRange{Start: []byte(op.key), End: []byte(op.end)}
 		step.Operation = &pb.TxnOperation_DeleteRange{DeleteRange: interval}
 	case opIncrement:
-		step.Operation = &pb.TxnOperation_Increment{Increment: op.increment()}
+		if op.hasTTL() {
+			step.Operation = &pb.TxnOperation_ExpiringIncrement{ExpiringIncrement: op.expiringIncrement()}
+		} else {
+			step.Operation = &pb.TxnOperation_Increment{Increment: op.increment()}
+		}
 	}
 	return step, nil
 }

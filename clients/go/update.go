@@ -3,34 +3,47 @@ package holdfast
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
 	"slices"
-	"time"
 )
 
-const maxConflictPause = 500 * time.Millisecond
-
 // Update replaces the value of a key with what f returns for it, and returns the new value. f gets nil
-// only if the key does not exist. If the key changes meanwhile, f runs again after a random pause, so it
-// should have no other effects. If f returns an error, nothing is written. The key keeps its TTL or
-// lease. The only option is [WithGuard].
+// only if the key does not exist. If the key changes meanwhile, f runs again, so it should have no other
+// effects. If f returns an error, nothing is written. The key keeps its TTL or lease. The options are
+// [InitialTTL] and [WithGuard].
 //
-// The deadline of ctx, or else the client's timeout, covers all runs. After [ErrOutcomeUnknown], the
-// value was written once or not at all, and f does not run again.
+// The deadline of ctx, or else the client's timeout, covers all runs. Conflicts are handled as in
+// [Client.Transact], and can result in [ErrContention]. After [ErrOutcomeUnknown], the value was written
+// once or not at all, and f does not run again.
 func (c *Client) Update(
 	ctx context.Context, key string, f func(value []byte) ([]byte, error), options ...WriteOption,
 ) (value []byte, _ error) {
-	if op := OpPut(key, nil, options...); op.err != nil {
+	op := OpPut(key, nil, options...)
+	if op.err != nil {
 		return nil, op.err
 	} else if op.ttl != nil || op.lease != 0 || op.condition != nil || op.previous || op.keepExpiry {
-		return nil, invalid("an update accepts only the option WithGuard")
+		return nil, invalid("an update accepts only the options InitialTTL and WithGuard")
 	}
-	err := c.untilNoConflict(ctx, func(ctx context.Context) (bool, error) {
-		old, err := c.Get(ctx, key)
+	var guard []WriteOption
+	if op.guard != nil {
+		guard = append(guard, WithGuard(*op.guard))
+	}
+	err := c.untilNoConflict(ctx, func(r *retrier) (bool, error) {
+		if err := r.beforeRead(key); err != nil {
+			return false, err
+		}
+		var old Entry
+		err := r.request(func() (err error) {
+			old, err = c.Get(r.ctx, key)
+			return err
+		})
 		put := []WriteOption{IfRevision(old.Revision)}
 		switch {
 		case errors.Is(err, ErrNotFound):
 			put[0] = IfAbsent()
+			// The condition ensures that the put creates the key, so an ordinary TTL has the same effect.
+			if op.initialTTL != 0 {
+				put = append(put, WithTTL(fromMillis(op.initialTTL)))
+			}
 		case err != nil:
 			return false, err
 		case old.Value == nil:
@@ -43,25 +56,14 @@ func (c *Client) Update(
 		if value, err = f(old.Value); err != nil {
 			return false, err
 		}
-		_, err = c.Put(ctx, key, value, slices.Concat(put, options)...)
+		err = r.commit(func() error {
+			_, err := c.Put(r.ctx, key, value, slices.Concat(put, guard)...)
+			return err
+		})
 		return errors.Is(err, ErrConditionFailed), err
 	})
 	if err != nil {
 		return nil, err
 	}
 	return value, nil
-}
-
-// untilNoConflict repeats a read and a write that depends on it, within the time of one request.
-func (c *Client) untilNoConflict(ctx context.Context, run func(context.Context) (hasConflict bool, _ error)) error {
-	ctx, cancel := context.WithDeadline(ctx, c.newCall(ctx, 0).deadline)
-	defer cancel()
-	for pause := firstPause; ; pause = min(2*pause, maxConflictPause) {
-		if hasConflict, err := run(ctx); !hasConflict {
-			return err
-		}
-		if err := sleep(ctx, rand.N(pause)); err != nil {
-			return &Error{kind: ErrUnavailable, cause: err, Message: "other clients kept changing the keys; nothing was written"}
-		}
-	}
 }

@@ -67,6 +67,11 @@ var warnOfBareRevision = sync.OnceFunc(func() {
 // Watch starts a watch, which sees every change that is made after Watch returns. It lasts until ctx
 // ends or it is closed. The client's timeout applies only to starting it.
 func (c *Client) Watch(ctx context.Context, watch Watch) (*Watcher, error) {
+	return c.watch(ctx, watch, func(error) {})
+}
+
+// watch starts a watch whose feed has the function report.
+func (c *Client) watch(ctx context.Context, watch Watch, report func(error)) (*Watcher, error) {
 	if watch.Key != "" && watch.Prefix != "" {
 		return nil, invalid("a watch can have a key or a prefix, but not both")
 	}
@@ -78,7 +83,7 @@ func (c *Client) Watch(ctx context.Context, watch Watch) (*Watcher, error) {
 		warnOfBareRevision()
 	}
 	ctx, stop := context.WithCancelCause(ctx)
-	f := &feed{client: c, create: &pb.WatchCreate{
+	f := &feed{client: c, report: report, create: &pb.WatchCreate{
 		WatchId: 1, Keyspace: c.keyspace, Key: []byte(key), Prefix: watch.Key == "",
 		FromRevision: watch.FromRevision, ResumeToken: bytes.Clone(watch.ResumeToken), Previous: watch.Previous,
 		NoPuts: watch.NoPuts, NoDeletes: watch.NoDeletes, Parts: true,

@@ -17,6 +17,8 @@ type feed struct {
 	client *Client
 	create *pb.WatchCreate
 	stream *stream
+	// report gets the error of every failed attempt, and nil whenever a node has confirmed the watch.
+	report func(error)
 }
 
 // open waits until a node has confirmed the watch.
@@ -28,6 +30,7 @@ func (f *feed) open(k *call) *Error {
 		if failure == nil {
 			if failure = f.confirm(s, &first); failure == nil {
 				f.stream = s
+				f.report(nil)
 				return nil
 			}
 			s.close()
@@ -40,6 +43,7 @@ func (f *feed) open(k *call) *Error {
 
 // backOff also leaves an overloaded node, because each node has its own memory for watches.
 func (f *feed) backOff(k *call, failure *Error) *Error {
+	f.report(failure)
 	if failure.transient && failure.kind == ErrOverloaded {
 		f.client.preferNext(k.endpoint)
 	}

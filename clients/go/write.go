@@ -21,13 +21,13 @@ func (c *Client) Put(ctx context.Context, key string, value []byte, options ...W
 	}{}
 	m.request = pb.PutRequest{
 		Keyspace: c.keyspace, Key: []byte(key), Value: value, TtlMs: op.ttlMillis(), LeaseId: uint64(op.lease),
-		ReturnPrevious: op.previous, KeepExpiry: op.keepExpiry, Session: &m.tag,
+		ReturnPrevious: op.previous, KeepExpiry: op.keepExpiry, InitialTtlMs: op.initialTTL, Session: &m.tag,
 	}
 	var home place
 	m.request.Condition, home = op.guarded(m.request.Key)
 	k := c.newCall(ctx, op.size())
 	if err := k.write(methodPut, &m.request, &m.tag, home, &m.reply); err != nil {
-		return Result{}, err
+		return Result{}, explainRefusal(err, op.recentFeature())
 	}
 	if !m.reply.Applied {
 		return Result{}, &ConditionError{Current: optionalEntry(m.reply.Current)}
@@ -63,20 +63,28 @@ func (c *Client) Delete(ctx context.Context, key string, options ...WriteOption)
 }
 
 // Increment adds delta to a number that is stored as decimal text, and returns the sum in
-// [Result.Value]. A missing key counts as 0. It takes either [WithTTL] or [WithGuard].
+// [Result.Value]. A missing key counts as 0. It takes [WithGuard], and either [WithTTL], which restarts
+// the TTL with every call, or [InitialTTL]. With a guard, a TTL requires Holdfast 0.4.0.
 func (c *Client) Increment(ctx context.Context, key string, delta int64, options ...WriteOption) (Result, error) {
 	op := OpIncrement(key, delta).with(options)
 	if err := op.check(); err != nil {
 		return Result{}, err
 	}
-	if op.guard != nil {
-		result, err := c.Txn(ctx, Txn{If: []Compare{CompareGuard(*op.guard)}, Then: []Op{OpIncrement(key, delta)}})
+	if guard := op.guard; guard != nil {
+		op.guard = nil
+		result, err := c.Txn(ctx, Txn{If: []Compare{CompareGuard(*guard)}, Then: []Op{op}})
 		return Result{Revision: result.Revision, Value: head(result.Results).Value}, err
 	}
-	request := &pb.IncrementRequest{Keyspace: c.keyspace, Key: []byte(key), Delta: delta, TtlMs: op.ttl, Session: &pb.SessionTag{}}
+	request := &pb.IncrementRequest{
+		Keyspace: c.keyspace, Key: []byte(key), Delta: delta, TtlMs: op.ttlMillis(), InitialTtlMs: op.initialTTL,
+		Session: &pb.SessionTag{},
+	}
 	var reply pb.IncrementResponse
 	k := c.newCall(ctx, 0)
 	if err := k.write(methodIncrement, request, request.Session, place{key: request.Key}, &reply); err != nil {
+		if op.initialTTL != 0 {
+			err = explainRefusal(err, op.recentFeature())
+		}
 		return Result{}, err
 	}
 	return Result{Revision: reply.Revision, Value: reply.Value}, nil

@@ -102,6 +102,8 @@ func (d *driver) serve(ctx context.Context, cancel context.CancelFunc, r request
 		d.stream(r, cancel, d.watch(ctx, r))
 	case r.Op == "observe":
 		d.stream(r, cancel, d.observe(ctx, r))
+	case r.Op == "follow":
+		d.stream(r, cancel, d.follow(ctx, r))
 	default:
 		ctx, stop := context.WithTimeout(ctx, cmp.Or(time.Duration(r.TimeoutMs)*time.Millisecond, d.timeout))
 		defer stop()

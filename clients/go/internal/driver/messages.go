@@ -12,21 +12,22 @@ type object = map[string]any
 
 // A request is also used for its steps and compares, which have a subset of its fields.
 type request struct {
-	ID, Handle, Request          int64
-	Op, Key, Value, Name, Append string
-	If                           *condition
-	TTLMs                        int64  `json:"ttl_ms"`
-	TimeoutMs                    int64  `json:"timeout_ms"`
-	KeepExpiry                   bool   `json:"keep_expiry"`
-	ResumeToken                  string `json:"resume_token"`
-	Guard                        string
-	Permits                      int
-	Lease                        holdfast.LeaseID
-	Delta                        int64
-	Snapshot, Grouped            bool
-	Keys                         []string
-	Compares, Then, Else, Items  []request
-	// Prefix is a string for a scan, and a boolean for a watch.
+	ID, Handle, Request                int64
+	Op, Key, Value, Name, Append       string
+	If                                 *condition
+	TTLMs                              int64  `json:"ttl_ms"`
+	InitialTTLMs                       int64  `json:"initial_ttl_ms"`
+	TimeoutMs                          int64  `json:"timeout_ms"`
+	KeepExpiry                         bool   `json:"keep_expiry"`
+	ResumeToken                        string `json:"resume_token"`
+	Guard                              string
+	Permits                            int
+	Lease                              holdfast.LeaseID
+	Delta                              int64
+	Snapshot, Grouped                  bool
+	Keys                               []string
+	Compares, Then, Else, Items, Steps []request
+	// Prefix is a boolean for a watch, and otherwise a string.
 	Prefix any
 	// guard is Guard after parsing.
 	guard holdfast.Guard
@@ -42,6 +43,9 @@ func (r request) ttl() time.Duration { return time.Duration(r.TTLMs) * time.Mill
 func (r request) options() (options []holdfast.WriteOption) {
 	if r.TTLMs != 0 {
 		options = append(options, holdfast.WithTTL(r.ttl()))
+	}
+	if r.InitialTTLMs != 0 {
+		options = append(options, holdfast.InitialTTL(time.Duration(r.InitialTTLMs)*time.Millisecond))
 	}
 	if r.Lease != 0 {
 		options = append(options, holdfast.WithLease(r.Lease))
@@ -80,7 +84,7 @@ func (r request) op() holdfast.Op {
 	case "delete":
 		return holdfast.OpDelete(r.Key, r.options()...)
 	case "increment":
-		return holdfast.OpIncrement(r.Key, r.Delta)
+		return holdfast.OpIncrementWith(r.Key, r.Delta, r.options()...)
 	}
 	return holdfast.OpGet(r.Key)
 }
@@ -157,6 +161,8 @@ func outcome(ok object, err error) object {
 		code = "LOCK_NOT_HELD"
 	case errors.Is(err, context.Canceled):
 		code = "CANCELED"
+	case errors.Is(err, holdfast.ErrContention):
+		code = "CONTENTION"
 	}
 	unknown := errors.Is(err, holdfast.ErrOutcomeUnknown)
 	return object{"error": object{"code": code, "message": err.Error(), "outcome_unknown": unknown}}

@@ -20,8 +20,9 @@ func (d *driver) run(ctx context.Context, r request) (object, error) {
 	case "increment":
 		return written(d.db.Increment(ctx, r.Key, r.Delta, r.options()...))
 	case "update":
-		value, err := d.db.Update(ctx, r.Key, func(old []byte) ([]byte, error) { return append(old, r.Append...), nil }, r.options()...)
-		return object{"value": string(value)}, err
+		return d.update(ctx, r)
+	case "transact":
+		return d.transact(ctx, r)
 	case "txn":
 		return d.txn(ctx, r)
 	case "batch_get":

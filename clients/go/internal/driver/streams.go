@@ -5,6 +5,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"iter"
+	"strings"
 
 	"holdfast.example/holdfast"
 )
@@ -56,6 +57,18 @@ func (d *driver) watch(ctx context.Context, r request) iter.Seq2[object, error] 
 		}
 		for e, err := range watcher.Events(ctx) {
 			if !yield(object{"event": event(e)}, err) {
+				return
+			}
+		}
+	}
+}
+
+func (d *driver) follow(ctx context.Context, r request) iter.Seq2[object, error] {
+	return func(yield func(object, error) bool) {
+		prefix, _ := r.Prefix.(string)
+		for state, err := range d.db.Follow(ctx, prefix) {
+			pairs := each(state, func(e holdfast.Entry) string { return e.Key + "=" + string(e.Value) })
+			if !yield(object{"event": object{"type": "state", "key": prefix, "value": strings.Join(pairs, ",")}}, err) {
 				return
 			}
 		}
