@@ -275,6 +275,7 @@ fn transaction(put: &Put, delete: &Delete, delete_range: &DeleteRange, add: &Inc
             TxnOperation::Get(Get { key: bytes(b"k") }).into(),
             TxnOperation::Range(RangeRead {
                 covers_all: false,
+                is_snapshot: false,
                 start: bytes(b"a"),
                 end: bytes(b"b"),
                 limit: 9,
@@ -411,7 +412,7 @@ fn commands_and_records_of_transactions_keep_their_bytes() {
     for line in [
         "configure behaviour=4; open c1; grant 7 9s; put a=1 ttl=5s; put b=x lease=7",
         "prepare 1 a.value=1 then range:a..c get:b delrange:a..b else incr:b=1",
-        "c1:1:1 decide 2 1 yes then put:x=1",
+        "c1:1:1 decide 2 1 yes/0 then put:x=1",
         "finish 3 else; resolve 2; forget 3; replay 2 1000 then then get:a",
     ] {
         let command = command(&mut world, line);
@@ -462,4 +463,38 @@ fn guards_and_kept_expiries_keep_their_bytes() {
     let line = "txn l.lock=2/a then put:k=1:keep:metadata; txn s.slot=3/7 then del:k";
     let command = command(&mut World::bare(), line);
     compare("guards-v4.txt", &format!("command {}\n", hex(&command.to_bytes())));
+}
+
+#[test]
+fn commands_and_records_of_intervals_and_remote_leases_keep_their_bytes() {
+    let (mut world, mut lines) = (World::bare(), Vec::new());
+    for line in [
+        "configure span=0..8000 behaviour=5; open c1; grant 7 9s; grant 8 9s",
+        "put b=1 ttl=5s initial; incr {b}n=1 ttl=5s initial",
+        "decide 1 1 yes then attach:7:a reattach:8:a detach:8:{a} ended:9 unbind:9:{b}n",
+        "revoke 7; endsweep 9; repair 5; repair 4 complete",
+        "c1:1:1 refute 2 1 2 b.value=2 then put:b=3",
+        "prepare 3 b..c.keys=b@2 then put:{b}k=1:lease=10000000000000000000:remote",
+        "prepare 4 then range:{b}l..:0:all:snapshot",
+    ] {
+        let command = command(&mut world, line);
+        lines.push(format!("command {}\n", hex(&command.to_bytes())));
+        for outcome in world.command(command) {
+            assert!(!matches!(outcome, Outcome::Refused(_)), "{line}: {outcome:?}");
+            if let Outcome::Voted(vote) = outcome {
+                lines.push(format!("vote {}\n", hex(&vote.encode_to_vec())));
+            }
+        }
+    }
+    let families = [Family::Lease, Family::Session, Family::Meta];
+    lines.extend(families.map(|family| records(&world, family)).concat());
+    lines.push(format!("hash {:016x}\n", world.reader().state_hash().expect("hash")));
+    compare("transactions-v5.txt", &lines.concat());
+}
+
+#[test]
+fn hints_and_wounds_keep_their_field_numbers() {
+    let hinted = Prepare { may_be_refuted: true, ..Prepare::default() }.encode_to_vec();
+    assert_eq!(hinted, [&Prepare::default().encode_to_vec()[..], b"\x20\x01"].concat());
+    assert_eq!(Resolve { is_wound: true, ..Resolve::default() }.encode_to_vec(), b"\x18\x01");
 }

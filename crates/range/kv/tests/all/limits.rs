@@ -173,7 +173,7 @@ fn a_transaction_writes_a_key_at_most_once() {
     accepted(in_txn(vec![store("a"), store("b"), remove("c", "d")]));
     refused(in_txn(vec![store("a"), store("a")]), twice);
     refused(in_txn(vec![store("a"), remove("a", "b")]), twice);
-    refused(in_txn(vec![remove("", ""), store("x")]), twice);
+    refused(in_txn(vec![store("x"), remove("", "")]), twice);
     accepted(in_txn(vec![remove("a", "b"), store("b")]));
     accepted(in_txn(vec![remove("a", "c"), remove("b", "d")]));
     let add =
@@ -187,6 +187,47 @@ fn a_transaction_writes_a_key_at_most_once() {
     accepted(either.clone());
     accepted(in_txn(vec![TxnOperation::Txn(either.clone()), store("b")]));
     refused(in_txn(vec![TxnOperation::Txn(either), store("a")]), twice);
+}
+
+fn parsed(text: &str) -> Operation {
+    crate::script::commands::operation(&format!("txn {text}"))
+}
+
+#[test]
+fn only_a_blind_put_may_follow_the_deletion_of_its_interval() {
+    for steps in ["put:b=1 put:c=1", "get:c put:b=1:ttl=1s", "put:b=1:lease=7 get:b"] {
+        accepted(parsed(&format!("then delrange:a..x {steps}")));
+    }
+    for steps in [
+        "get:b put:b=1",
+        "range:a..c put:b=1",
+        "incr:b=1",
+        "put:b=1:keep",
+        "put:b=1:ttl=1s:initial",
+        "put:b=1 put:b=2",
+        "put:b=1 delrange:b..c",
+        "del:b put:b=1",
+        "txn:?put:b=1|",
+        "txn:?get:b| put:b=1",
+    ] {
+        refused(parsed(&format!("then delrange:a..x {steps}")), "the same key more than once");
+    }
+}
+
+#[test]
+fn digests_of_a_transaction_count_at_most_100_000_keys() {
+    let counting = |counts: &[u64]| {
+        let digest = |&count: &u64| holdfast_model::KeysDigest { count, sum: 0 };
+        let compare = |count| Compare::of_interval("".into(), "".into(), digest(count));
+        Txn { compares: counts.iter().map(compare).collect(), ..Txn::default() }
+    };
+    accepted(counting(&[60_000, 40_000]));
+    for counts in [&[100_001][..], &[60_000, 40_001], &[u64::MAX, 2]] {
+        refused(counting(counts), "number of keys in compared intervals");
+    }
+    for operator in ['!', '<', '>'] {
+        refused(parsed(&format!("a..b.keys{operator}")), "can only be compared with equal");
+    }
 }
 
 #[test]

@@ -18,12 +18,13 @@ fn first_refused_step_wins_with_one_range_and_with_two() {
     for world in [&mut home, &mut part, &mut single] {
         world.command(Command::batch(["a", "b"].map(|key| large(key).into())));
     }
+    let unknown = holdfast_model::LeaseId::new(position(b"a"), 9).0;
     for (steps, refusal) in [
         ("then get:a get:b", None),
         ("then get:a get:b get:a incr:b=1", Some(TOO_LARGE)),
         ("then get:a get:b incr:a=1 get:b", Some(Refusal::NotANumber)),
-        ("then put:a=1:lease=9 incr:b=1", Some(Refusal::LeaseNotFound)),
-        ("then incr:b=1 put:a=1:lease=9", Some(Refusal::NotANumber)),
+        (&format!("then put:a=1:lease={unknown} incr:b=1"), Some(Refusal::LeaseNotFound)),
+        (&format!("then incr:b=1 put:a=1:lease={unknown}"), Some(Refusal::NotANumber)),
     ] {
         let whole = txn(steps);
         let votes = vec![prepare(&mut part, 1, &whole).unwrap()];

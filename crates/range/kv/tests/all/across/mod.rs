@@ -1,5 +1,7 @@
 //! Transactions across ranges, coordinated by the tests over several state machines.
 
+mod intervals;
+mod leases;
 mod limits;
 mod model;
 mod state;
@@ -21,7 +23,10 @@ pub fn share_of(whole: &Txn, span: Span) -> TxnShare {
     let (success_steps, success) = own(&whole.success);
     let (failure_steps, failure) = own(&whole.failure);
     let mut txn = Txn { compares: whole.compares.clone(), success, failure };
-    txn.compares.retain(|compare| span.contains(position(&compare.key)));
+    txn.compares.retain(|compare| {
+        let of_key = (!compare.is_of_interval()).then(|| position(&compare.key));
+        of_key.or(tag_position(&compare.key, &compare.end)).is_none_or(|at| span.contains(at))
+    });
     TxnShare { txn, success_steps, failure_steps, defers_wide_reads: true }
 }
 
@@ -33,6 +38,7 @@ fn position_of(step: &TxnStep) -> Option<u64> {
         | TxnOperation::Increment(Increment { key, .. }) => Some(position(key)),
         TxnOperation::Range(RangeRead { start, end, .. })
         | TxnOperation::DeleteRange(DeleteRange { start, end, .. }) => tag_position(start, end),
+        TxnOperation::Lease(step) => Some(step.position()),
         TxnOperation::Txn(_) => None,
     }
 }
@@ -63,8 +69,8 @@ fn attempt(id: u64) -> Attempt {
 }
 
 fn prepare(part: &mut World, id: u64, whole: &Txn) -> Result<Vote, Refusal> {
-    match part.one(Prepare { attempt: attempt(id), home: 0, share: share_of(whole, span_of(part)) })
-    {
+    let share = share_of(whole, span_of(part));
+    match part.one(Prepare { attempt: attempt(id), share, ..Prepare::default() }) {
         Outcome::Voted(vote) => Ok(*vote),
         other => Err(ran(other).expect_err("a refusal")),
     }
@@ -72,11 +78,21 @@ fn prepare(part: &mut World, id: u64, whole: &Txn) -> Result<Vote, Refusal> {
 
 fn decision(home: &World, id: u64, whole: &Txn, votes: Vec<Vote>) -> Decide {
     let payload = Operation::Txn(whole.clone()).payload_hash();
-    Decide { attempt: attempt(id), payload, share: share_of(whole, span_of(home)), votes }
+    let share = share_of(whole, span_of(home));
+    Decide { attempt: attempt(id), payload, share, votes, is_refuted: false }
 }
 
 fn finish(part: &mut World, attempt: u64, branch: Option<bool>) -> Outcome {
     part.one(Finish { attempt, position: span_of(part).start, branch })
+}
+
+/// Runs all phases of a transaction. Returns the outcomes of the home and of the part.
+fn commit(home: &mut World, part: &mut World, whole: &Txn) -> Result<[TxnOutcome; 2], Refusal> {
+    let id = home.log.len() as u64;
+    let votes = vec![prepare(part, id, whole)?];
+    let decided = ran(home.one(decision(home, id, whole, votes)));
+    let finished = finish(part, id, decided.as_ref().ok().map(|txn| txn.succeeded));
+    Ok([decided?, ran(finished).expect("a part that has voted finishes")])
 }
 
 fn ran(outcome: Outcome) -> Result<TxnOutcome, Refusal> {

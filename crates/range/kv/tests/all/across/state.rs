@@ -20,7 +20,7 @@ fn split_waits_for_parts_and_copies_decisions() {
     finish(&mut parent, 1, None);
     let mut child = split(&mut parent, 2);
     assert_eq!(child.reader().decisions(), parent.reader().decisions());
-    let resolve = Resolve { attempt: 2, home: u64::MAX };
+    let resolve = Resolve { attempt: 2, home: u64::MAX, is_wound: false };
     assert_eq!(child.one(resolve), Outcome::Resolved(Some(true)));
     assert_eq!(ran(parent.one(resolve)), Err(Refusal::WrongSpan { epoch: RangeEpoch(2) }));
 }
@@ -50,7 +50,9 @@ fn stored_result_has_the_bases_of_at_most_128_parts() {
     for (parts, bases) in [(128, 129), (129, 1)] {
         let mut home = range_with(Span::ALL);
         run(&mut home, "open c1");
-        let decide = tagged(decision(&home, 1, &txn("then"), vec![Vote::default(); parts]));
+        let base = RangeReadPoint { span_start: 1 << 63, ..RangeReadPoint::default() };
+        let votes = vec![Vote { base, ..Vote::default() }; parts];
+        let decide = tagged(decision(&home, 1, &txn("then"), votes));
         home.command(decide.clone());
         let before = home.reader().session_stats();
         home.flush();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_kv::Operation;
 use holdfast_kv::command::*;
-use holdfast_model::{ClientId, History, Span};
+use holdfast_model::{ClientId, History, KeysDigest, LeaseId, Revision, Span};
 
 use crate::across::share_of;
 use crate::world::{World, configure};
@@ -60,6 +60,8 @@ pub fn operation(line: &str) -> Operation {
         "grant" => Operation::LeaseGrant(LeaseGrant::new(int(arg(0)), millis(arg(1)))),
         "renew" => Operation::Renew(Renew { leases: args.iter().map(|id| int(id)).collect() }),
         "revoke" => Operation::LeaseRevoke(LeaseRevoke { id: int(arg(0)) }),
+        "endsweep" => EndSweep { lease: int(arg(0)) }.into(),
+        "repair" => Repair { floor: int(arg(0)), is_complete: options.has("complete") }.into(),
         "lock" => Operation::LockAcquire(LockAcquire {
             name: bytes(arg(0)),
             owner: bytes(arg(1)),
@@ -96,25 +98,41 @@ pub fn operation(line: &str) -> Operation {
             ..EtcdTxn::default()
         }),
         "noop" => Operation::Noop(()),
-        "prepare" | "decide" | "replay" | "finish" | "resolve" | "forget" => {
+        "prepare" | "decide" | "refute" | "replay" | "finish" | "resolve" | "forget" => {
             commit_operation(name, args)
         }
         other => backup_operation(other, args),
     }
 }
 
-/// The positions of homes and parts are 0, and the part that votes is at revision 7.
+/// The positions of homes and parts are 0. The part that votes is at revision 7, and by default in
+/// the upper half of the ring.
 fn commit_operation(command: &str, args: &[&str]) -> Operation {
     let id = int(args[0]);
     let attempt = |term| Attempt { age_ms: id, id, term };
     let share = |from: usize| share_of(&txn(&args[from..]), Span::ALL);
+    let payload = |from: usize| Operation::Txn(txn(&args[from..])).payload_hash();
     match command {
-        "prepare" => Prepare { attempt: attempt(1), home: 0, share: share(1) }.into(),
+        "prepare" => Prepare { attempt: attempt(1), share: share(1), ..Prepare::default() }.into(),
         "decide" => {
-            let base = RangeReadPoint { revision: 7, ..RangeReadPoint::default() };
-            let votes = vec![Vote { holds: args[2] == "yes", base, ..Vote::default() }];
-            let payload = Operation::Txn(txn(&args[3..])).payload_hash();
-            Decide { attempt: attempt(int(args[1])), payload, share: share(3), votes }.into()
+            let (vote, start) = args[2].split_once('/').unwrap_or((args[2], "8000"));
+            let base =
+                RangeReadPoint { revision: 7, span_start: position(start), ..<_>::default() };
+            let mut words = vote.split(':');
+            let holds = words.next() == Some("yes");
+            let digests = words.map(|keys| digest(keys).into()).collect();
+            let votes = vec![Vote { holds, base, digests, ..Vote::default() }];
+            let (attempt, payload) = (attempt(int(args[1])), payload(3));
+            Decide { attempt, payload, share: share(3), votes, is_refuted: false }.into()
+        }
+        "refute" => {
+            let mut share = TxnShare::default();
+            share.txn.compares = txn(&args[3..]).compares;
+            share.txn.compares.retain(|compare| compare.grant().is_some());
+            let base = RangeReadPoint { revision: int(args[2]), ..RangeReadPoint::default() };
+            let votes = vec![Vote { base, ..Vote::default() }];
+            let (attempt, payload) = (attempt(int(args[1])), payload(3));
+            Decide { attempt, payload, share, votes, is_refuted: true }.into()
         }
         "replay" => {
             let base = RangeReadPoint {
@@ -126,9 +144,10 @@ fn commit_operation(command: &str, args: &[&str]) -> Operation {
         }
         "finish" => {
             let branch = (args[1] != "abort").then_some(args[1] == "then");
-            Finish { attempt: id, position: 0, branch }.into()
+            let position = Options(args).get("at").map_or(0, position);
+            Finish { attempt: id, position, branch }.into()
         }
-        "resolve" => Resolve { attempt: id, home: 0 }.into(),
+        "resolve" => Resolve { attempt: id, ..Resolve::default() }.into(),
         _ => Forget { attempts: vec![id] }.into(),
     }
 }
@@ -191,6 +210,8 @@ fn put(pair: &str, options: &Options<'_>) -> Put {
         return_previous: options.has("prev"),
         keeps_expiry: options.has("keep"),
         returns_metadata: options.has("metadata"),
+        is_initial_ttl: options.has("initial"),
+        has_remote_lease: options.has("remote"),
         condition: options.condition(),
     }
 }
@@ -201,6 +222,7 @@ fn incr(pair: &str, options: &Options<'_>) -> Increment {
         key: bytes(key),
         delta: delta.parse().expect("a number"),
         ttl_ms: options.get("ttl").map_or(0, millis),
+        is_initial_ttl: options.has("initial"),
     }
 }
 
@@ -236,6 +258,7 @@ fn compare(word: &str) -> Compare {
         "lease" => CompareTarget::Lease(int(given)),
         "value" => CompareTarget::Value(bytes(given)),
         "exists" => CompareTarget::Exists(given == "true"),
+        "keys" => CompareTarget::Digest(digest(given).into()),
         "lock" | "slot" => {
             let (token, holder) = given.split_once('/').expect("TOKEN/HOLDER");
             let is_slot = name == "slot";
@@ -247,6 +270,15 @@ fn compare(word: &str) -> Compare {
     let (key, end) =
         if subject.contains("..") { span(subject) } else { (bytes(subject), "".into()) };
     Compare { key, end, comparison: comparison.into(), target: Some(target) }
+}
+
+/// Returns the digest of a list like `a@2,b@5`, which may be empty.
+fn digest(list: &str) -> KeysDigest {
+    let of_key = |word: &str| {
+        let (key, revision) = word.split_once('@').expect("K@REVISION");
+        KeysDigest::of(key.as_bytes(), Revision(int(revision)))
+    };
+    list.split_terminator(',').map(of_key).sum()
 }
 
 fn step(word: &str) -> TxnOperation {
@@ -270,8 +302,9 @@ fn step(word: &str) -> TxnOperation {
         "range" => {
             let (start, end) = span(words[0]);
             let limit = words.get(1).map_or(0, |limit| int(limit) as u32);
-            let covers_all = options.has("all");
-            TxnOperation::Range(RangeRead { start, end, limit, keys_only: false, covers_all })
+            let (covers_all, is_snapshot) = (options.has("all"), options.has("snapshot"));
+            let keys_only = false;
+            TxnOperation::Range(RangeRead { start, end, limit, keys_only, covers_all, is_snapshot })
         }
         "put" => TxnOperation::Put(put(words[0], &options)),
         "del" => TxnOperation::Delete(Delete {
@@ -285,8 +318,21 @@ fn step(word: &str) -> TxnOperation {
             TxnOperation::DeleteRange(DeleteRange { start, end, return_previous })
         }
         "incr" => TxnOperation::Increment(incr(words[0], &options)),
-        other => panic!("unknown step {other}"),
+        other => TxnOperation::Lease(lease_step(other, &words)),
     }
+}
+
+fn lease_step(name: &str, words: &[&str]) -> LeaseStep {
+    let action = match name {
+        "attach" => LeaseAction::Attach,
+        "reattach" => LeaseAction::Reattach,
+        "detach" => LeaseAction::Detach,
+        "ended" => LeaseAction::RequireEnded,
+        "unbind" => LeaseAction::Unbind,
+        other => panic!("unknown step {other}"),
+    };
+    let key = words.get(1).map(|key| bytes(key)).unwrap_or_default();
+    LeaseStep::new(action, LeaseId(int(words[0])), key)
 }
 
 fn auth(what: &str) -> EtcdAuthChange {
@@ -404,7 +450,6 @@ fn configuration(options: &Options<'_>) -> Configure {
             None => History::Duration(Duration::from_millis(millis(other))),
         },
     };
-    let position = |text: &str| u64::from_str_radix(text, 16).expect("a position") << 48;
     let span = options.get("span").map_or(Span::ALL, |span| {
         let (start, end) = span.split_once("..").expect("A..B");
         let end = if end.is_empty() { 0 } else { position(end) };
@@ -418,6 +463,11 @@ fn configuration(options: &Options<'_>) -> Configure {
             .with_may_split(options.has("splits")),
         None => configure,
     }
+}
+
+/// Parses the upper 16 bits of a position, in hexadecimal.
+fn position(text: &str) -> u64 {
+    u64::from_str_radix(text, 16).expect("a position") << 48
 }
 
 /// Words like `name` and `name=value`.

@@ -13,14 +13,17 @@
 //! last published one.
 //!
 //! ```text
-//! put K=V [ttl=S] [lease=N] [if-absent] [if-rev=N] [if-value=V] [prev]
-//! del K [if-…] [prev]     delrange A..B     incr K=N [ttl=S]
+//! put K=V [ttl=S] [lease=N] [if-absent] [if-rev=N] [if-value=V] [prev] [initial]
+//! del K [if-…] [prev]     delrange A..B     incr K=N [ttl=S] [initial]
 //! txn COMPARE… then STEP… else STEP…
 //!     COMPARE  K.version=1  K.rev>3  K.create!0  K.lease=1  K.value=x  K.exists=true
-//!              A..B.version=1
-//!     STEP     get:K  range:A..B[:N[:all]]  put:K=V[:ttl=S][:lease=N][:prev]  del:K[:prev]
-//!              delrange:A..B[:prev]  incr:K=N   txn:K.version=1?put:K=V|del:K
-//! grant N TTL    renew N…    revoke N
+//!              A..B.version=1  A..B.keys=DIGEST
+//!     DIGEST   the keys with their revisions, like a@2,b@5; empty for no keys
+//!     STEP     get:K  range:A..B[:N[:all][:snapshot]]  del:K[:prev]  delrange:A..B[:prev]
+//!              put:K=V[:ttl=S[:initial]][:lease=N[:remote]][:prev]  incr:K=N[:ttl=S[:initial]]
+//!              txn:K.version=1?put:K=V|del:K
+//!              attach:N:K  reattach:N:K  detach:N:K  ended:N  unbind:N:K      N is a lease
+//! grant N TTL    renew N…    revoke N    endsweep N    repair FLOOR [complete]
 //! lock NAME OWNER [ttl=S] [lease=N] [value=V] [wait]    keep NAME OWNER [token=N]
 //! unlock NAME OWNER [token=N] [queue-only]
 //! open C    alive C    close C
@@ -34,8 +37,10 @@
 //! expire N    compact N    noop    configure [span=A..B] [epoch=N] [history=…] [range=N]
 //!     `behaviour=N` sets the apply version, and `splits` allows splits
 //! prepare ID TXN    decide ID TERM VOTE TXN    replay REVISION MS then|else TXN
-//! finish ID then|else|abort    resolve ID    forget ID
-//!     ID       also the age          VOTE     yes  no          TXN      as after `txn`
+//! refute ID TERM REVISION TXN    finish ID then|else|abort [at=POSITION]
+//! resolve ID    forget ID
+//!     ID       also the age          TXN      as after `txn`
+//!     VOTE     yes[:DIGEST]…  no     then `/POSITION` for the start of the voter's span
 //! mark HOLDER CUT TTL [retain=N]    release HOLDER [retain=N]       HOLDER `-` is the empty one
 //! suspend [order=N]    resume [order=N]    advance FLOOR [order=N]
 //! import AFTER..CURSOR RECORD…
@@ -43,7 +48,7 @@
 //! ```
 //! Lines that start with `?` read: `get K [rev=N]`, `count A..B`,
 //! `scan [A..B] [rev=N] [limit=N] [keys] [reverse]`, `changes N..M`, `lease N`, `leases`,
-//! `state NAME`, `due`, `sessions`, `point`,
+//! `state NAME`, `due`, `sessions`, `point`, `sweeps`, `repair`,
 //! `may USER read|write KEY [END]`, `may USER admin`, `token USER`,
 //! `marks`, `backup [since=N] [upto=N] [base] [kept]`, `aged AGE_MS NOW_MS`,
 //! `config`, `compactable MS`, `restart` (power cut, then the log again).

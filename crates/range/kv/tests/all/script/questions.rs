@@ -62,6 +62,11 @@ fn answer(reader: &Reader, name: &str, args: &[&str]) -> Result<Vec<String>> {
             None => "no lease".into(),
         }],
         "leases" => reader.leases(LeaseId(0), 100)?.iter().map(show::lease).collect(),
+        "sweeps" => {
+            let leases: Vec<u64> = reader.sweeps().iter().map(|id| id.0).collect();
+            vec![format!("sweeps {leases:?}")]
+        }
+        "repair" => vec![format!("repair due {:?}", reader.repair_due())],
         "state" => vec![show::lock(&reader.lock(&bytes(arg(0)))?)],
         "due" => vec![reader.next_due_ms()?.map_or("nothing due".into(), |ms| format!("due {ms}"))],
         "may" => vec![may(reader, args)?],

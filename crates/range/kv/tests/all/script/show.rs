@@ -6,6 +6,7 @@ use holdfast_kv::{
     AuthResponse, Entry, Event, EventKind, LeaseInfo, LockOwnerStatus, LockState, Outcome,
     Previous, Refusal, RevisionEvents, TxnOutcome, TxnResult,
 };
+use holdfast_model::KeysDigest;
 
 pub fn text(bytes: &Bytes) -> String {
     bytes.escape_ascii().to_string()
@@ -43,6 +44,9 @@ pub fn outcome(outcome: &Outcome) -> String {
         }
         Outcome::Lease(lease) if lease.ttl_ms == 0 => {
             format!("lease ended at {}, {} keys", lease.revision, lease.keys_removed)
+        }
+        Outcome::Lease(lease) if lease.expires_at_ms == 0 => {
+            format!("lease ended, and remains for {} attachments", lease.keys_removed)
         }
         Outcome::Lease(lease) => format!("lease granted until {}", lease.expires_at_ms),
         Outcome::Renewed(renewals) => renewed(renewals),
@@ -90,7 +94,10 @@ fn txn(txn: &TxnOutcome) -> String {
 
 fn vote(vote: &Vote) -> String {
     let [then, otherwise] = [true, false].map(|branch| vote.dry_run(branch).refusal());
-    format!("votes {} at {}, refusals {then:?} and {otherwise:?}", vote.holds, vote.base.revision)
+    let (holds, revision) = (vote.holds, vote.base.revision);
+    let digests = vote.digests.iter().map(|it| format!(", digest {}", KeysDigest::from(*it)));
+    let digests: String = digests.collect();
+    format!("votes {holds} at {revision}, refusals {then:?} and {otherwise:?}{digests}")
 }
 
 fn lock_outcome(lock: &holdfast_kv::LockOutcome) -> String {
@@ -198,9 +205,10 @@ pub fn entry(entry: &Entry) -> String {
 }
 
 pub fn lease(lease: &LeaseInfo) -> String {
-    let LeaseInfo { id, ttl_ms, expires_at_ms, attached, is_stale } = lease;
+    let LeaseInfo { id, ttl_ms, expires_at_ms, attached, is_stale, has_ended } = lease;
     let stale = if *is_stale { " stale" } else { "" };
-    format!("lease {} ttl {ttl_ms} until {expires_at_ms} attached {attached}{stale}", id.0)
+    let ended = if *has_ended { " ended" } else { "" };
+    format!("lease {} ttl {ttl_ms} until {expires_at_ms} attached {attached}{stale}{ended}", id.0)
 }
 
 pub fn lock(state: &LockState) -> String {

@@ -1,13 +1,24 @@
-//! No split parts a key or a lock from its lease.
+//! No split separates a lock from its lease, nor a key before apply version 5.
 
 use holdfast_kv::command::{
-    Delete, Expire, Import, KeyVersion, LeaseRevoke, LockAcquire, LockRelease, Resume, Suspend,
-    Txn, TxnOperation,
+    Delete, Expire, Import, KeyVersion, LeaseRevoke, LockAcquire, LockRelease,
+    REMOTE_LEASES_APPLY_VERSION, Resume, Suspend, Txn, TxnOperation,
 };
 
 use super::*;
 
 const NOT_FOUND: Outcome = Outcome::Refused(Refusal::LeaseNotFound);
+
+/// Returns the configuration of a range that may split, but keeps keys with their leases.
+fn binding(span: Span) -> Configure {
+    splittable(span).with_apply_version(REMOTE_LEASES_APPLY_VERSION - 1)
+}
+
+fn binding_range(span: Span) -> World {
+    let mut world = World::bare();
+    world.one(binding(span));
+    world
+}
 
 fn leased(key: &str, lease: LeaseId) -> Put {
     Put { lease: lease.0, ..put(key) }
@@ -39,7 +50,7 @@ fn assert_loose(world: &mut World, count: u64) {
 
 #[test]
 fn range_that_may_split_attaches_only_within_an_eighth() {
-    let mut world = range_with(Span::ALL);
+    let mut world = binding_range(Span::ALL);
     let lease = grant(&mut world, HIGH);
     assert_eq!(world.one(leased(LOW, lease)), NOT_FOUND);
     assert_eq!(world.one(txn([leased(LOW, lease)])), NOT_FOUND);
@@ -49,7 +60,7 @@ fn range_that_may_split_attaches_only_within_an_eighth() {
 
 #[test]
 fn loose_attachment_delays_only_the_split_of_its_eighth() {
-    let (mut world, (eighth, keys)) = (range_with(Span::ALL), last_eighth());
+    let (mut world, (eighth, keys)) = (binding_range(Span::ALL), last_eighth());
     let lease = grant(&mut world, HIGH);
     world.one(leased(&keys[0], lease));
     world.one(leased("{a}tight", lease));
@@ -68,7 +79,7 @@ fn loose_attachment_delays_only_the_split_of_its_eighth() {
 fn count_follows_keys_locks_rollbacks_and_the_end_of_a_lease() {
     let (eighth, keys) = last_eighth();
     for is_revoked in [true, false] {
-        let mut world = range_with(eighth);
+        let mut world = binding_range(eighth);
         let lease = grant(&mut world, HIGH);
         world.one(txn([leased(&keys[0], lease), leased(&keys[1], lease)]));
         world.one(leased(&keys[0], lease));
@@ -106,9 +117,9 @@ fn attachments_from_before_splits_were_allowed_are_counted() {
     world.one(acquire(LOW, "me", lease));
     world.one(leased(HIGH, lease));
     for _ in 0..2 {
-        world.one(splittable(Span::ALL).with_may_split(false));
+        world.one(binding(Span::ALL).with_may_split(false));
         assert_loose(&mut world, 0);
-        world.one(splittable(Span::ALL));
+        world.one(binding(Span::ALL));
         assert_loose(&mut world, 2);
     }
     assert!(matches!(world.one(leased(LOW, lease)), Outcome::Applied(_)), "it is not a new one");
@@ -118,7 +129,7 @@ fn attachments_from_before_splits_were_allowed_are_counted() {
 
 #[test]
 fn import_may_cross_eighths_and_is_counted() {
-    let mut world = range_with(Span::ALL);
+    let mut world = binding_range(Span::ALL);
     let lease_id = grant(&mut world, HIGH).0;
     world.one(Suspend { order: 1 });
     let (key, revision) = (LOW.into(), 5);
@@ -128,4 +139,32 @@ fn import_may_cross_eighths_and_is_counted() {
     world.one(Resume { order: 1 });
     assert_eq!(keys(&world), [LOW]);
     assert_loose(&mut world, 1);
+}
+
+#[test]
+fn from_apply_version_5_only_locks_stay_with_their_lease() {
+    let (eighth, keys) = last_eighth();
+    let mut world = binding_range(eighth);
+    let lease = grant(&mut world, HIGH);
+    world.one(leased(&keys[0], lease));
+    world.one(acquire(&keys[0], "me", lease));
+    assert_loose(&mut world, 2);
+    world.one(splittable(eighth));
+    assert_loose(&mut world, 1);
+    world.one(leased(&keys[1], lease));
+    world.one(put(&keys[0]));
+    assert_loose(&mut world, 1);
+    let (name, owner) = (keys[0].clone().into(), "me".into());
+    world.one(LockRelease { name, owner, ..LockRelease::default() });
+    split(&mut world, 2);
+}
+
+#[test]
+fn from_apply_version_5_a_key_but_no_lock_joins_a_lease_of_another_eighth() {
+    let mut world = range_with(Span::ALL);
+    let lease = grant(&mut world, HIGH);
+    assert!(matches!(world.one(leased(LOW, lease)), Outcome::Applied(_)));
+    assert_eq!(world.one(acquire(LOW, "me", lease)), NOT_FOUND);
+    split(&mut world, 2);
+    assert_eq!(world.one(leased(LOW, lease)), wrong_span(2), "it needs a transaction now");
 }

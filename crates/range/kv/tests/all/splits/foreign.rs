@@ -48,7 +48,7 @@ fn foreign_records_of_all_families_are_hidden_and_then_dropped() {
     assert_eq!(reader.leases(LeaseId(0), 9).unwrap(), []);
     assert_eq!(reader.next_due_ms().unwrap(), None);
     let attached = parent.one(Put { lease: lease.0, ..put(LOW) });
-    assert_eq!(attached, Outcome::Refused(Refusal::LeaseNotFound));
+    assert_eq!(attached, wrong_span(2));
     assert!(matches!(parent.one(Suspend { order: 1 }), Outcome::Filled { is_empty: true, .. }));
 
     let before = fingerprint(&parent);
