@@ -4,21 +4,25 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_kv::command::{
-    APPLY_VERSION, Attempt, Configure, Decide, Finish, Get, LeaseGrant, LeaseRevoke, Prepare, Put,
-    SessionOpen, Txn, TxnOperation, TxnShare, TxnStep, Vote,
+    APPLY_VERSION, Attempt, Compare, CompareTarget, Configure, Decide, Finish, Get, LeaseGrant,
+    LeaseRevoke, Prepare, Put, REPLACING_APPLY_VERSION, Resolve, SessionOpen, Txn, TxnOperation,
+    TxnShare, TxnStep, Vote,
 };
 use holdfast_kv::{Claims, Command, Outcome, ReadPoint, Refusal};
 use holdfast_model::{ClientId, History, KeyspaceId, LeaseId, RangeEpoch, Span, position};
 use holdfast_replica::{
     AuthRecheck, ClaimWait, ClaimWaitResult, Committed, ProposeError, ReadError,
 };
-use holdfast_runtime::{Deadline, JoinHandle, sleep, spawn};
+use holdfast_runtime::{Deadline, JoinHandle, sleep, spawn, timeout};
+use tokio::sync::mpsc;
 
 use crate::cluster::{Cluster, Node, RANGE, deadline, elect_late, put, put_operation};
 
 /// Time in which a request is served unless it waits.
 const MOMENT: Duration = Duration::from_millis(20);
 const SECOND: Duration = Duration::from_secs(1);
+/// An attempt is younger than all reads and writes from this ID on, and otherwise older.
+const YOUNG: u64 = 1 << 50;
 
 type Proposed = JoinHandle<Result<Committed, ProposeError>>;
 
@@ -31,10 +35,25 @@ fn write(key: &'static str) -> TxnOperation {
     TxnOperation::Put(Put { key: key.into(), value: "shared".into(), ..Put::default() })
 }
 
-fn prepare_step(id: u64, operation: TxnOperation) -> Command {
-    let attempt = Attempt { age_ms: id, id, term: 1 };
-    let prepare = Prepare { attempt, home: 0, share: share(operation) };
+fn attempt(id: u64) -> Attempt {
+    Attempt { age_ms: id, id, term: 1 }
+}
+
+/// Returns the `Prepare` of an attempt whose home is at the position `id`.
+fn prepare_share(id: u64, share: TxnShare, may_be_refuted: bool) -> Command {
+    let prepare = Prepare { attempt: attempt(id), home: id, share, may_be_refuted };
     Command::single(prepare).planned_for(RangeEpoch(1))
+}
+
+fn prepare_step(id: u64, operation: TxnOperation) -> Command {
+    prepare_share(id, share(operation), false)
+}
+
+/// Returns a share that writes `key` if it has `value`.
+fn comparing(key: &'static str, value: &'static str) -> TxnShare {
+    let (mut share, target) = (share(write(key)), Some(CompareTarget::Value(value.into())));
+    share.txn.compares.push(Compare { key: key.into(), target, ..Compare::default() });
+    share
 }
 
 pub fn prepare(id: u64, key: &'static str) -> Command {
@@ -48,19 +67,20 @@ pub fn finish(attempt: u64, branch: Option<bool>) -> Command {
 fn decide(leader: &Node, id: u64, key: &'static str) -> Command {
     let attempt = Attempt { age_ms: id, id, term: leader.replica.leader().term.0 };
     let votes = vec![Vote { holds: true, ..Vote::default() }];
-    let decide = Decide { attempt, payload: id, share: share(write(key)), votes };
+    let decide =
+        Decide { attempt, payload: id, share: share(write(key)), votes, is_refuted: false };
     Command::single(decide).planned_for(RangeEpoch(1))
 }
 
-async fn configured(cluster: Cluster) -> Cluster {
+async fn configured(cluster: Cluster, apply_version: u32) -> Cluster {
     let config = Configure::new(RANGE, KeyspaceId(1), Span::ALL, RangeEpoch(1), History::Manual);
-    cluster.propose(&Command::single(config.with_apply_version(APPLY_VERSION))).await;
+    cluster.propose(&Command::single(config.with_apply_version(apply_version))).await;
     cluster
 }
 
 /// Starts a range in which attempt 5 has claimed the key `a`.
 async fn claimed() -> Cluster {
-    let cluster = configured(Cluster::start(3).await).await;
+    let cluster = configured(Cluster::start(3).await, APPLY_VERSION).await;
     assert!(matches!(cluster.propose(&prepare(5, "a")).await.outcomes[0], Outcome::Voted(_)));
     cluster.settle().await;
     cluster
@@ -81,6 +101,24 @@ async fn queue(node: &Node, command: Command) -> Proposed {
 
 async fn must_abort(node: &Node, command: Command) -> bool {
     node.replica.propose(&command, deadline()).await == Err(ProposeError::GaveWay)
+}
+
+/// Waits for the vote of a `Prepare` that nothing holds back.
+async fn vote(proposed: Proposed) -> Vote {
+    let committed = timeout(MOMENT, proposed).await.expect("it still waits").unwrap().unwrap();
+    let Outcome::Voted(vote) = &committed.outcomes[0] else { panic!("{committed:?}") };
+    (**vote).clone()
+}
+
+/// Returns a function that takes the IDs of the attempts which `node` has wounded since.
+fn record_wounds(node: &Node) -> impl FnMut() -> Vec<u64> + use<> {
+    let (sender, mut receiver) = mpsc::channel(1_000);
+    let record = move |keyspace, Resolve { attempt, home, is_wound }| {
+        assert_eq!((keyspace, home, is_wound), (KeyspaceId(1), attempt, true));
+        sender.try_send(attempt).unwrap();
+    };
+    node.replica.send_wounds_with(|| Box::new(record));
+    move || std::iter::from_fn(|| receiver.try_recv().ok()).collect()
 }
 
 fn index(node: &Node) -> u64 {
@@ -106,7 +144,7 @@ async fn writes_wait_outside_the_log_and_continue_in_order_of_arrival() {
     for _ in 0..20 {
         writes.push(queue(leader, put("a", "later")).await);
     }
-    assert!(must_abort(leader, prepare(1, "a")).await, "even an older attempt lets writes pass");
+    let younger = queue(leader, prepare(YOUNG, "a")).await;
     assert_eq!(index(leader), before);
     cluster.put("other", "value").await;
     let mut last = cluster.propose(&finish(5, Some(true))).await.point.revision;
@@ -114,6 +152,7 @@ async fn writes_wait_outside_the_log_and_continue_in_order_of_arrival() {
         let revision = write.await.unwrap().unwrap().point.revision;
         assert!(std::mem::replace(&mut last, revision) < revision);
     }
+    assert_eq!(vote(younger).await.base.revision, last.0, "it lets the older writes pass");
     cluster.end().await;
 }
 
@@ -208,18 +247,167 @@ async fn queue_is_bounded_and_ends_with_the_leadership() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn older_attempts_wait_and_younger_ones_give_way_without_an_entry() {
+async fn attempts_wait_without_an_entry_and_continue_oldest_first() {
     let cluster = claimed().await;
     let leader = cluster.leader().await;
     let before = index(leader);
-    assert!(must_abort(leader, prepare(6, "a")).await);
-    assert!(must_abort(leader, decide(leader, 7, "a")).await);
-    let older = queue(leader, prepare(4, "a")).await;
+    let mut waiting = Vec::new();
+    for id in [7, 4, 8, 6] {
+        waiting.push((id, queue(leader, prepare(id, "a")).await));
+    }
     let oldest = queue(leader, decide(leader, 3, "a")).await;
+    sleep(SECOND).await;
     assert_eq!(index(leader), before);
     cluster.propose(&finish(5, None)).await;
-    assert_eq!(older.await.unwrap(), Err(ProposeError::GaveWay));
-    assert!(matches!(oldest.await.unwrap().unwrap().outcomes[0], Outcome::Txn(_)));
+    let decided = oldest.await.unwrap().unwrap();
+    assert!(matches!(decided.outcomes[0], Outcome::Txn(_)));
+    waiting.sort_by_key(|(id, _)| *id);
+    for (earlier, (id, proposed)) in (0..).zip(waiting) {
+        assert_eq!(vote(proposed).await.base.revision, decided.point.revision.0 + earlier);
+        cluster.propose(&finish(id, Some(true))).await;
+    }
+    assert_eq!(index(leader), before + 10, "no proposal was refused");
+    cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_an_older_attempt_wounds_and_repeats_that_until_the_claim_is_gone() {
+    let cluster = claimed().await;
+    let leader = cluster.leader().await;
+    let mut wounds = record_wounds(leader);
+    let _younger = [queue(leader, prepare(6, "a")).await, queue(leader, put("a", "later")).await];
+    sleep(SECOND).await;
+    assert!(wounds().is_empty());
+    let older = queue(leader, prepare(3, "a")).await;
+    let _also_older = queue(leader, decide(leader, 4, "a")).await;
+    assert_eq!(wounds(), [5], "two requests send one wound");
+    sleep(SECOND).await;
+    assert_eq!(wounds(), [5; 10]);
+    cluster.propose(&finish(5, None)).await;
+    vote(older).await;
+    sleep(SECOND).await;
+    assert!(wounds().is_empty());
+    cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_and_writes_wound_younger_attempts_but_only_at_the_leader() {
+    let cluster = configured(Cluster::start(3).await, APPLY_VERSION).await;
+    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let (mut wounds, mut at_follower) = (record_wounds(leader), record_wounds(follower));
+    for (id, key) in [(YOUNG, "a"), (YOUNG + 1, "b"), (YOUNG + 2, "z")] {
+        cluster.propose(&prepare(id, key)).await;
+    }
+    cluster.settle().await;
+    let _read = scan(follower, ClaimWait::All).await;
+    assert!(wounds().is_empty() && at_follower().is_empty());
+    let _read = scan(leader, ClaimWait::All).await;
+    assert_eq!(wounds(), [YOUNG, YOUNG + 1]);
+    let _write = queue(leader, put("z", "later")).await;
+    assert_eq!(wounds(), [YOUNG + 2]);
+    cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn reservation_holds_back_only_younger_prepares() {
+    let cluster = claimed().await;
+    let leader = cluster.leader().await;
+    let own = share(write("b")).txn;
+    let reservation = leader.replica.reserve(attempt(7), &own, false, deadline()).await.unwrap();
+    let younger = queue(leader, prepare(8, "b")).await;
+    cluster.put("b", "plain").await;
+    vote(send(leader, prepare(6, "b"), deadline())).await;
+    cluster.propose(&finish(6, None)).await;
+    let decided = cluster.propose(&decide(leader, 7, "b")).await;
+    sleep(MOMENT).await;
+    assert!(!younger.is_finished());
+    drop(reservation);
+    assert_eq!(vote(younger).await.base.revision, decided.point.revision.0);
+    cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn wounded_attempt_gives_way_instead_of_deciding() {
+    let cluster = claimed().await;
+    let leader = cluster.leader().await;
+    let own = share(write("a")).txn;
+    let reservation = leader.replica.reserve(attempt(7), &own, false, deadline()).await.unwrap();
+    let (before, queued) = (index(leader), queue(leader, decide(leader, 7, "a")).await);
+    leader.replica.wound(6);
+    assert!(timeout(MOMENT, reservation.wounded()).await.is_err());
+    leader.replica.wound(7);
+    timeout(MOMENT, reservation.wounded()).await.unwrap();
+    assert_eq!(timeout(MOMENT, queued).await.unwrap().unwrap(), Err(ProposeError::GaveWay));
+    assert!(must_abort(leader, decide(leader, 6, "b")).await, "its wound came first");
+    assert_eq!(index(leader), before);
+    drop(reservation);
+    cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn prepare_that_may_be_refuted_gives_way_if_its_compare_fails() {
+    let cluster = claimed().await;
+    let leader = cluster.leader().await;
+    let loser = queue(leader, prepare_share(6, comparing("a", "stale"), true)).await;
+    let winner = queue(leader, prepare_share(7, comparing("a", "shared"), true)).await;
+    let before = cluster.propose(&finish(5, Some(true))).await.point.index.0;
+    assert_eq!(loser.await.unwrap(), Err(ProposeError::GaveWay));
+    assert!(vote(winner).await.holds);
+    assert_eq!(index(leader), before + 1);
+    cluster.propose(&finish(7, None)).await;
+    let unhinted = prepare_share(8, comparing("a", "stale"), false);
+    assert!(!vote(send(leader, unhinted, deadline())).await.holds);
+    cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn reservation_that_may_be_refuted_checks_its_compares_in_its_turn() {
+    let cluster = claimed().await;
+    let leader = cluster.leader().await;
+    let [stale, current] = ["stale", "shared"].map(|value| comparing("a", value).txn);
+    let reserve = |id, own| leader.replica.reserve(attempt(id), own, true, deadline());
+    let commit = async {
+        sleep(MOMENT).await;
+        cluster.propose(&finish(5, Some(true))).await
+    };
+    let (loser, winner, _) = tokio::join!(reserve(6, &stale), reserve(7, &current), commit);
+    assert_eq!((loser.err(), winner.err()), (Some(ProposeError::GaveWay), None));
+    cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn attempts_give_way_to_a_stuck_part_while_writes_wait() {
+    let cluster = claimed().await;
+    let leader = cluster.leader().await;
+    let queued = queue(leader, prepare(6, "a")).await;
+    let write = queue(leader, put("a", "later")).await;
+    leader.replica.note_stuck(5);
+    assert_eq!(queued.await.unwrap(), Err(ProposeError::GaveWay));
+    assert!(must_abort(leader, prepare(4, "a")).await);
+    cluster.propose(&finish(5, None)).await;
+    write.await.unwrap().unwrap();
+    vote(send(leader, prepare(7, "a"), deadline())).await;
+    cluster.end().await;
+}
+
+// Nodes of the previous release ignore wounds, so a younger attempt that waited could deadlock.
+#[tokio::test(start_paused = true)]
+async fn before_apply_version_5_a_younger_attempt_waits_only_briefly() {
+    let cluster = configured(Cluster::start(3).await, REPLACING_APPLY_VERSION - 1).await;
+    let leader = cluster.leader().await;
+    let before = cluster.propose(&prepare(5, "a")).await.point.index.0;
+    let younger =
+        [queue(leader, prepare(6, "a")).await, queue(leader, decide(leader, 7, "a")).await];
+    let older = queue(leader, prepare(3, "a")).await;
+    let behind_older = queue(leader, prepare(4, "a")).await;
+    sleep(10 * MOMENT).await;
+    for proposed in younger.into_iter().chain([behind_older]) {
+        assert!(proposed.is_finished());
+        assert_eq!(proposed.await.unwrap(), Err(ProposeError::GaveWay));
+    }
+    assert_eq!(index(leader), before);
+    cluster.propose(&finish(5, None)).await;
+    vote(older).await;
     cluster.end().await;
 }
 
@@ -245,14 +433,13 @@ async fn overlapping_readers_of_a_leased_key_do_not_starve_its_revoke() {
     cluster.propose(&Command::single(LeaseGrant::new(id, 60_000))).await;
     cluster.propose(&Command::single(Put { key: "k".into(), lease: id, ..Put::default() })).await;
     let reading = |id| prepare_step(id, TxnOperation::Get(Get { key: "k".into() }));
-    cluster.propose(&reading(10)).await;
+    cluster.propose(&reading(YOUNG)).await;
     let revoke = queue(leader, Command::single(LeaseRevoke { id })).await;
-    for id in 10..20 {
-        must_abort(leader, reading(id + 1)).await;
-        cluster.propose(&finish(id, Some(true))).await;
-        sleep(MOMENT).await;
-    }
-    assert!(revoke.is_finished());
+    // Only apply knows that this needs the lease, so the revoke has inherited the claim on the key.
+    let next = queue(leader, reading(YOUNG + 1)).await;
+    cluster.propose(&finish(YOUNG, Some(true))).await;
+    let revoked = revoke.await.unwrap().unwrap();
+    assert_eq!(vote(next).await.base.revision, revoked.point.revision.0);
     assert_eq!(leader.peek("k"), None);
     cluster.end().await;
 }
@@ -273,10 +460,11 @@ async fn read_respects_later_claims_and_queues_at_the_leader_after_two_waits() {
     }
     weak.await.unwrap().unwrap();
     assert!(matches!(at_follower.await.unwrap(), Err(ReadError::NotLeader { leader: Some(_) })));
-    assert!(must_abort(leader, prepare(8, "d")).await);
-    assert!(!must_abort(leader, prepare(9, "z")).await);
+    let younger = queue(leader, prepare(YOUNG, "d")).await;
+    assert!(!must_abort(leader, prepare(YOUNG + 1, "z")).await);
     let finished = cluster.propose(&finish(7, Some(true))).await.point;
     assert_eq!(at_leader.await.unwrap().unwrap().revision, finished.revision);
+    vote(younger).await;
     cluster.end().await;
 }
 
@@ -313,7 +501,7 @@ async fn finish_passes_a_full_disk_and_a_full_budget() {
 
 #[tokio::test(start_paused = true)]
 async fn proposed_decide_is_awaited_beyond_its_deadline() {
-    let cluster = configured(Cluster::start_tuned(3, elect_late).await).await;
+    let cluster = configured(Cluster::start_tuned(3, elect_late).await, APPLY_VERSION).await;
     let leader = cluster.leader().await;
     cluster.isolate(leader.id(), true);
     let proposed = send(leader, decide(leader, 1, "a"), Deadline::after(MOMENT));

@@ -13,9 +13,7 @@ use holdfast_model::{
     History, KeyspaceId, LeaseId, NodeId, RangeDescriptor, RangeEpoch, ReplicaDescriptor,
     ReplicaId, ReplicaRole, Span, position,
 };
-use holdfast_replica::{
-    Error, ForcedRecovery, ProposeError, ReadLevel, ReadRequest, Replica, highest_term,
-};
+use holdfast_replica::{Error, ForcedRecovery, ReadLevel, ReadRequest, Replica, highest_term};
 use holdfast_runtime::{Deadline, JoinHandle, sleep, spawn};
 use holdfast_wire::peer::v1 as peer;
 
