@@ -11,7 +11,7 @@ use holdfast_grpc::ClientPort;
 use holdfast_node::config::Config;
 use holdfast_node::sealed::{self, Kind};
 use holdfast_node::{Node, Platform, StartError};
-use holdfast_testnode::{PEER_PORT, Site, ready, reserve_host, world};
+use holdfast_testnode::{PEER_PORT, Site, eventually, ready, reserve_host, world};
 use holdfast_wire::v1;
 use prost::Message;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
@@ -35,6 +35,17 @@ impl Running {
     pub async fn single() -> Self {
         let running = Self::start(true, &["cluster.splits=never"]).await;
         running.ready().await;
+        running
+    }
+
+    /// Starts a single node like [`Running::single`], and waits until it is at cluster `version`,
+    /// beyond which it cannot upgrade.
+    pub async fn at_version(version: u32) -> Self {
+        let platform = Platform { newest_version: version, ..world() };
+        let running = Self::on_platform(platform, &["cluster.splits=never"]).await;
+        running.ready().await;
+        let has_version = || async { running.node.gateway().version() == version };
+        eventually("the cluster has reached its version", has_version).await;
         running
     }
 

@@ -11,9 +11,13 @@ mod formats;
 #[allow(dead_code)] // The programs `all` and `long` each use a part of it.
 mod harness;
 mod hot_keys;
+mod initial_ttls;
+mod intervals;
+mod messages;
 mod net;
 mod rates;
 mod refusals;
+mod remote_leases;
 mod rig;
 mod scans;
 mod sessions;

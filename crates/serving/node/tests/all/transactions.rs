@@ -4,7 +4,9 @@ use bytes::Bytes;
 use holdfast_env::Entropy;
 use holdfast_env::sim::SimEntropy;
 use holdfast_gateway::api::{ApiError, Session as _, SessionInRange, SessionTag, Write};
-use holdfast_kv::command::{Finish, Forget, Prepare, RangeRead, Resolve, TxnOperation};
+use holdfast_kv::command::{
+    EndSweep, Finish, Forget, Prepare, RangeRead, Repair, Resolve, TxnOperation,
+};
 use holdfast_kv::{Entry, Operation, TxnOutcome, TxnResult};
 use holdfast_model::limits::REQUEST_BYTES_MAX;
 use holdfast_testnode::eventually;
@@ -210,7 +212,9 @@ async fn quota_refuses_the_whole_transaction_unless_it_only_deletes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_cannot_send_the_commands_of_the_commit() {
     let node = Running::single().await;
-    let operations: [Operation; 4] = [
+    let operations: [Operation; 6] = [
+        EndSweep::default().into(),
+        Repair::default().into(),
         Prepare::default().into(),
         Finish::default().into(),
         Resolve::default().into(),

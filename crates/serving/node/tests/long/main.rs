@@ -12,8 +12,12 @@ mod cuts;
 mod harness;
 mod idle;
 mod joining;
+#[allow(dead_code)] // As `harness`.
+#[path = "../all/messages.rs"]
+mod messages;
 mod moves;
 mod outside;
+mod permissions;
 mod replacement;
 mod returning;
 mod roles;

@@ -9,6 +9,7 @@ use holdfast_env::buggify::{self, Hold, Simulator, Variant};
 use holdfast_env::marks::{self, Mark};
 use holdfast_gateway::api::{ApiError, CallContext, Gateway, ReadLevel, ReadOptions, Scan, Write};
 use holdfast_kv::command::Increment;
+use holdfast_node::versions::NEWEST;
 use holdfast_runtime::spawn;
 use holdfast_wire::v1::txn_operation::Operation;
 use holdfast_wire::v1::{self, ErrorCode};
@@ -54,8 +55,19 @@ impl Simulator for Writer {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshot_scan_gets_a_cut_without_the_permission_for_backups() {
-    let node = Running::single().await;
+async fn snapshot_scan_of_busy_keys_claims_them_without_a_cut() {
+    assert_eq!(scan_busy_keys(NEWEST).await, [0, 1]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshot_scan_at_version_6_gets_a_cut_without_the_permission_for_backups() {
+    assert_eq!(scan_busy_keys(6).await, [1, 0]);
+}
+
+/// Scans keys that keep changing, as a restricted user. Returns how often the scan has used a cut,
+/// and how often claims.
+async fn scan_busy_keys(version: u32) -> [u64; 2] {
+    let node = Running::at_version(version).await;
     await_cuts(std::slice::from_ref(&node)).await;
     let [_, anna] = populate(&node).await;
     let (gateway, anna) = (node.node.gateway(), presenting_token(&node, &anna));
@@ -74,11 +86,12 @@ async fn snapshot_scan_gets_a_cut_without_the_permission_for_backups() {
     let writer = Rc::new(Writer { gateway: gateway.clone(), call: anna.clone(), writes: 0.into() });
     let hooks = (buggify::install(writer.clone()), marks::listen());
     let page = scan("a/", ReadLevel::Linearizable).await.unwrap();
-    assert_eq!(marks::passed(marks::SNAPSHOT_READ_CUT), 1);
+    let passed = [marks::SNAPSHOT_READ_CUT, marks::SNAPSHOT_READ_CLAIMED].map(marks::passed);
     drop(hooks);
     assert_eq!(page.entries[0].value, writer.writes.get().to_string());
     assert!(super::cuts::kept_marks(std::slice::from_ref(&node)).is_empty());
     node.stop().await;
+    passed
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -100,3 +100,71 @@ async fn watch_after_a_listing_delivers_exactly_the_later_changes() {
     assert_eq!(lossy.expect(400).json()["code"], "FutureRevision");
     running.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn prefix_comparison_holds_until_a_key_with_the_prefix_changes() {
+    let running = start().await;
+    let holds = async |test: &Value| {
+        let body = json!({ "if": [test], "then": [{ "increment": { "key": "k0" } }] });
+        running.ask(TXN, body.to_string()).await.expect(200).json()["succeeded"] == true
+    };
+    let absent = json!({ "prefix": "k/", "exists": false });
+    assert!(holds(&absent).await);
+    put_all(&running, "1").await;
+    assert!(!holds(&absent).await);
+    for change in ["PUT /v1/keys/k/phantom", "PUT /v1/keys/k/03", "DELETE /v1/keys/k/04"] {
+        let steps = json!([
+            { "get_range": { "prefix": "k/" } },
+            { "get_range": { "prefix": "k/", "limit": 2 } },
+        ]);
+        let read = &run(&running, steps).await["results"];
+        assert_eq!(read[1].get("digest"), None, "a truncated read has no digest");
+        let unchanged = json!({ "prefix": "k/", "digest": read[0]["digest"] });
+        assert!(holds(&unchanged).await);
+        assert!(holds(&json!({ "prefix_base64": "ay8=", "digest": read[0]["digest"] })).await);
+        running.ask(&format!("{change}?keyspace=wide"), "").await.expect(200);
+        assert!(!holds(&unchanged).await, "{change}");
+    }
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn invalid_prefix_comparison_is_explained() {
+    let running = start().await;
+    let (empty, form) = ("0-0000000000000000", "needs a prefix instead of a key");
+    for (test, text) in [
+        (json!({ "prefix": "k/", "exists": true }), form),
+        (json!({ "prefix": "k/", "version": 1 }), form),
+        (json!({ "key": "k", "digest": empty }), form),
+        (json!({ "key": "k", "prefix": "k/", "exists": false }), form),
+        (json!({ "prefix": "k/" }), "exactly one of"),
+        (json!({ "prefix": "k/", "digest": empty, "exists": false }), "exactly one of"),
+        (json!({ "prefix": "k/", "digest": "0-0" }), "is not a digest"),
+        (json!({ "prefix": "k/", "digest": empty, "is": "<" }), "only be compared with equal"),
+    ] {
+        let refused = running.ask(TXN, json!({ "if": [test] }).to_string()).await.expect(400);
+        assert!(refused.json().to_string().contains(text), "{test}: {refused:?}");
+    }
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn prefix_is_compared_and_replaced_once_for_an_idempotency_key() {
+    let running = start().await;
+    put_all(&running, "old").await;
+    let read = run(&running, json!([{ "get_range": { "prefix": "k/" } }])).await;
+    let unchanged = json!({ "prefix": "k/", "digest": read["results"][0]["digest"] });
+    let delete = json!({ "delete_range": { "prefix": "k/" } });
+    let put = |key| json!({ "put": { "key": key, "value": "new" } });
+    let body = json!({ "if": [unchanged], "then": [delete, put("k/01"), put("k/99")] }).to_string();
+    let header = [("idempotency-key", "replace")];
+    let first = running.ask_with(TXN, &header, body.clone()).await.expect(200).json();
+    assert_eq!(first["results"][0]["count"], KEYS - 1);
+    assert_eq!(running.ask_with(TXN, &header, body).await.expect(200).json(), first);
+    let listed = running.json("GET /v1/keys?keyspace=wide&prefix=k/").await;
+    assert_eq!(numbers(&listed["entries"], "version"), [2, 1]);
+    let reversed = json!({ "then": [put("k/01"), delete] }).to_string();
+    let refused = running.ask(TXN, reversed).await.expect(400);
+    assert!(refused.json().to_string().contains("the same key more than once"), "{refused:?}");
+    running.stop().await;
+}

@@ -8,6 +8,7 @@ mod declared;
 mod guarded_writes;
 mod guards;
 mod harness;
+mod initial_ttls;
 mod keys;
 mod listings;
 mod locks;
