@@ -1,18 +1,26 @@
 //! Sessions, leases and locks.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures_util::stream;
 use holdfast_model::limits::KEY_BYTES_MAX;
 use holdfast_model::position;
+use holdfast_runtime::sleep;
 use holdfast_wire::v1;
 use holdfast_wire::v1::lease_client::LeaseClient;
 use holdfast_wire::v1::lock_client::LockClient;
 use holdfast_wire::v1::session_client::SessionClient;
+use holdfast_wire::v1::txn_operation::Operation as Step;
 use tonic::Response;
 
 use super::names::{LEASES, Names};
 use super::program::Program;
-use super::requests::{HOUR_MS, TAGS};
+use super::requests::HOUR_MS;
+use crate::splits::SECOND;
+
+/// A TTL that outlasts a few requests.
+const SHORT_TTL_MS: u64 = 4_000;
 
 impl Program {
     /// Opens a new session at `key` for half of the writes.
@@ -32,38 +40,74 @@ impl Program {
     }
 
     pub async fn lease(&mut self) {
-        let (mut leases, tag) = (LeaseClient::new(self.node()), self.pick(&[0, 1]));
-        let (keyspace, lease_id) = (self.keyspace.into(), self.leases[tag]);
+        let slot = self.pick(&[0, 1]);
+        let lease_id = self.leases[slot];
         match if lease_id == 0 { 0 } else { self.random.below(6) } {
-            0 | 1 => {
-                let (key, ttl_ms) = (format!("{{{}}}", TAGS[tag]).into(), HOUR_MS);
-                let grant = v1::LeaseGrantRequest { keyspace, key, ttl_ms, ..Default::default() };
-                self.record(&grant, leases.grant(grant.clone()).await, |program, granted| {
-                    (granted.header, program.leases[tag]) = (None, granted.lease_id);
-                    program.names.rename(LEASES, &mut granted.lease_id);
-                });
-            }
-            2 => {
-                let revoke = v1::LeaseRevokeRequest { keyspace, lease_id, session: None };
-                let response = leases.revoke(revoke.clone()).await;
-                self.record(revoke, response, |_, revoked| revoked.header = None);
-            }
-            3 => {
-                let renew = v1::LeaseKeepAliveRequest { keyspace, lease_id };
-                let responses = leases.keep_alive(stream::iter([renew.clone()])).await.unwrap();
-                let response = responses.into_inner().message().await.transpose().unwrap();
-                self.record(renew, response.map(Response::new), |program, renewed| {
-                    (renewed.header, renewed.ttl_ms) = (None, renewed.ttl_ms.min(1));
-                    program.names.rename(LEASES, &mut renewed.lease_id);
-                });
-            }
-            _ => {
-                let read = v1::LeaseTimeToLiveRequest { keyspace, lease_id, keys: true };
-                self.record(&read, leases.time_to_live(read.clone()).await, |_, found| {
-                    (found.header, found.remaining_ttl_ms) = (None, found.remaining_ttl_ms.min(1));
-                });
-            }
+            0 | 1 => self.leases[slot] = self.grant(HOUR_MS).await,
+            2 => self.revoke(lease_id).await,
+            3 => self.renew(lease_id).await,
+            _ => self.time_to_live(lease_id).await,
         }
+    }
+
+    /// Attaches keys to a lease and overwrites some. Then revokes it, or lets it expire.
+    pub async fn lease_end(&mut self) {
+        let expires = self.random.chance(30);
+        let lease_id = self.grant(if expires { SHORT_TTL_MS } else { HOUR_MS }).await;
+        let keys = self.distinct_keys(8);
+        let put = |key| Step::Put(v1::TxnPut { key, lease_id, ..Default::default() });
+        self.write_all(keys.iter().cloned().map(put).collect()).await;
+        let overwritten = self.pick(&keys);
+        let overwrite = self.put_step(overwritten);
+        self.write_all(vec![overwrite]).await;
+        self.write_one().await;
+        self.time_to_live(lease_id).await;
+        if expires {
+            sleep(Duration::from_millis(SHORT_TTL_MS) + SECOND).await;
+        } else {
+            self.revoke(lease_id).await;
+        }
+        self.get_all(keys, None).await;
+        self.time_to_live(lease_id).await;
+    }
+
+    /// Grants a lease in the range of any key, and returns its ID.
+    async fn grant(&mut self, ttl_ms: u64) -> u64 {
+        let (keyspace, key, mut lease_id) = (self.keyspace.into(), self.valid_key(), 0);
+        let grant = v1::LeaseGrantRequest { keyspace, key, ttl_ms, ..Default::default() };
+        let response = LeaseClient::new(self.node()).grant(grant.clone()).await;
+        self.record(grant, response, |program, granted| {
+            (granted.header, lease_id) = (None, granted.lease_id);
+            program.names.rename(LEASES, &mut granted.lease_id);
+        });
+        lease_id
+    }
+
+    async fn revoke(&mut self, lease_id: u64) {
+        let keyspace = self.keyspace.into();
+        let revoke = v1::LeaseRevokeRequest { keyspace, lease_id, session: None };
+        let response = LeaseClient::new(self.node()).revoke(revoke.clone()).await;
+        self.record(revoke, response, |_, revoked| revoked.header = None);
+    }
+
+    async fn renew(&mut self, lease_id: u64) {
+        let renew = v1::LeaseKeepAliveRequest { keyspace: self.keyspace.into(), lease_id };
+        let mut leases = LeaseClient::new(self.node());
+        let responses = leases.keep_alive(stream::iter([renew.clone()])).await.unwrap();
+        let response = responses.into_inner().message().await.transpose().unwrap();
+        self.record(renew, response.map(Response::new), |program, renewed| {
+            (renewed.header, renewed.ttl_ms) = (None, renewed.ttl_ms.min(1));
+            program.names.rename(LEASES, &mut renewed.lease_id);
+        });
+    }
+
+    async fn time_to_live(&mut self, lease_id: u64) {
+        let keyspace = self.keyspace.into();
+        let read = v1::LeaseTimeToLiveRequest { keyspace, lease_id, keys: true };
+        let response = LeaseClient::new(self.node()).time_to_live(read.clone()).await;
+        self.record(read, response, |_, found| {
+            (found.header, found.remaining_ttl_ms) = (None, found.remaining_ttl_ms.min(1));
+        });
     }
 
     pub async fn lock(&mut self) {

@@ -1,16 +1,19 @@
 //! Reads and writes of keys: single ones, batches and transactions.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Add;
 
 use bytes::Bytes;
 use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
+use holdfast_model::{KeysDigest, Revision, prefix_end};
 use holdfast_runtime::sleep;
 use holdfast_wire::v1;
 use holdfast_wire::v1::batch_write_item::Operation as Item;
+use holdfast_wire::v1::compare::Target;
 use holdfast_wire::v1::txn_operation::Operation as Step;
 
 use super::program::Program;
-use super::requests::{branch, key_of};
+use super::requests::{branch, compared_key, key_of};
 use crate::splits::SECOND;
 
 #[derive(Clone, Debug)]
@@ -40,36 +43,44 @@ impl Program {
     }
 
     pub async fn write_one(&mut self) {
-        let (keyspace, step, direct) = (self.keyspace.into(), self.write_step(), false);
-        let key = key_of(&step).unwrap().clone();
-        let (condition, session) = (self.condition(&key), self.session(&key).await);
+        let step = self.write_step();
+        let condition = self.condition(key_of(&step).unwrap());
+        self.write_step_alone(step, condition).await;
+    }
+
+    /// Sends a write as a request of its own. An increment ignores the condition.
+    async fn write_step_alone(&mut self, step: Step, condition: Option<v1::Condition>) {
+        let (keyspace, key) = (self.keyspace.to_owned(), key_of(&step).unwrap().clone());
+        let session = self.session(&key).await;
         let is_repeatable = session.is_some();
+        let increment = v1::IncrementRequest {
+            keyspace: keyspace.clone(),
+            key: key.clone(),
+            session: session.clone(),
+            ..Default::default()
+        };
         let write = match step {
-            Step::Put(v1::TxnPut { value, ttl_ms, lease_id, return_previous, .. }) => {
-                Write::Put(v1::PutRequest {
-                    keep_expiry: false,
-                    keyspace,
-                    key,
-                    value,
-                    ttl_ms,
-                    lease_id,
-                    condition,
-                    return_previous,
-                    session,
-                    direct,
-                })
-            }
+            Step::Put(put) => Write::Put(v1::PutRequest {
+                keyspace,
+                key,
+                value: put.value,
+                ttl_ms: put.ttl_ms,
+                initial_ttl_ms: put.initial_ttl_ms,
+                lease_id: put.lease_id,
+                return_previous: put.return_previous,
+                condition,
+                session,
+                ..Default::default()
+            }),
             Step::Increment(v1::TxnIncrement { delta, .. }) => {
-                let ttl_ms = self.ttl();
-                Write::Increment(v1::IncrementRequest {
-                    keyspace,
-                    key,
-                    delta,
-                    ttl_ms,
-                    session,
-                    direct,
-                })
+                Write::Increment(v1::IncrementRequest { delta, ttl_ms: self.ttl(), ..increment })
             }
+            Step::ExpiringIncrement(step) => Write::Increment(v1::IncrementRequest {
+                delta: step.delta,
+                ttl_ms: Some(step.ttl_ms),
+                initial_ttl_ms: step.initial_ttl_ms,
+                ..increment
+            }),
             _ => Write::Delete(v1::DeleteRequest {
                 keyspace,
                 key,
@@ -83,6 +94,19 @@ impl Program {
         self.repeatable.extend(is_repeatable.then_some(write));
     }
 
+    /// Sends writes of different keys one by one, as a batch, or as a transaction.
+    pub async fn write_all(&mut self, steps: Vec<Step>) {
+        match self.random.below(3) {
+            0 => self.send_txn(Vec::new(), steps, Vec::new()).await,
+            1 => self.send_batch(steps, false).await,
+            _ => {
+                for step in steps {
+                    self.write_step_alone(step, None).await;
+                }
+            }
+        }
+    }
+
     pub async fn txn(&mut self) {
         let compares = self.several(2, Self::compare);
         let step = if self.random.chance(20) { Self::read_step } else { Self::step };
@@ -94,7 +118,42 @@ impl Program {
                 Step::Get(v1::TxnGet { key: self.valid_key(), ..Default::default() })
             });
         }
-        let compared = compares.iter().map(|compare| Ok(&compare.key));
+        self.send_txn(compares, success, failure).await;
+    }
+
+    /// Reads an interval, and writes if it is unchanged after a few other writes.
+    pub async fn interval_txn(&mut self) {
+        let (start, end) = self.interval();
+        let read = Step::GetRange(v1::TxnGetRange { start, end, limit: 0 });
+        self.send_txn(Vec::new(), vec![read], Vec::new()).await;
+        let Some((key, interval)) = self.intervals.last().cloned() else { return };
+        for _ in 0..self.random.below(5) {
+            self.write_one().await;
+        }
+        let compare = v1::Compare { key, operator: 1, target: Some(Target::Interval(interval)) };
+        let (success, failure) = (self.several(3, Self::step), self.several(1, Self::read_step));
+        self.send_txn(vec![compare], success, failure).await;
+    }
+
+    /// Deletes a prefix and puts keys inside and outside of it, in one transaction. Then reads it.
+    pub async fn replace_prefix(&mut self) {
+        let start = self.prefix();
+        let end = Bytes::from(prefix_end(&start));
+        let delete = v1::TxnDeleteRange { start: start.clone(), end: end.clone() };
+        let mut steps = vec![Step::DeleteRange(delete)];
+        steps.extend(self.distinct_keys(8).into_iter().map(|key| self.put_step(key)));
+        let read = Step::GetRange(v1::TxnGetRange { start, end, limit: 0 });
+        self.send_txn(Vec::new(), steps, Vec::new()).await;
+        self.send_txn(Vec::new(), vec![read], Vec::new()).await;
+    }
+
+    async fn send_txn(
+        &mut self,
+        compares: Vec<v1::Compare>,
+        success: Vec<Step>,
+        failure: Vec<Step>,
+    ) {
+        let compared = compares.iter().map(compared_key);
         let keys = compared.chain(success.iter().chain(&failure).map(key_of));
         let session = match keys.min_by_key(Result::is_err) {
             Some(Ok(home) | Err(home)) => self.session(home).await,
@@ -124,28 +183,58 @@ impl Program {
 
     /// Writes keys with a short TTL, and reads them from any replica and again after their expiry.
     pub async fn expiry(&mut self) {
-        let keys: BTreeSet<Bytes> = (0..4).map(|_| self.valid_key()).collect();
+        let keys = self.distinct_keys(4);
         let put = |key| Step::Put(v1::TxnPut { key, ttl_ms: Some(2_000), ..Default::default() });
         let (keyspace, success) = (self.keyspace.into(), branch(keys.iter().cloned().map(put)));
         self.send(&Write::Txn(v1::TxnRequest { keyspace, success, ..Default::default() })).await;
         let (level, min_points) = (v1::ReadLevel::Follower.into(), self.points.clone());
         let read = v1::ReadOptions { level, min_points, max_staleness_ms: 0 };
-        self.get_all(keys.iter().cloned().collect(), Some(read)).await;
+        self.get_all(keys.clone(), Some(read)).await;
         sleep(3 * SECOND).await;
-        self.get_all(keys.into_iter().collect(), None).await;
+        self.get_all(keys, None).await;
+    }
+
+    /// Writes keys with a short initial TTL, and reads them after that time.
+    pub async fn initial_ttl(&mut self) {
+        let (keys, initial_ttl_ms) = (self.distinct_keys(6), 2_000);
+        let steps = keys.iter().cloned().map(|key| {
+            if key.starts_with(b"n/") && self.random.chance(30) {
+                let increment =
+                    v1::TxnExpiringIncrement { key, delta: 1, ttl_ms: 0, initial_ttl_ms };
+                return Step::ExpiringIncrement(increment);
+            }
+            Step::Put(v1::TxnPut { key, ttl_ms: Some(0), initial_ttl_ms, ..Default::default() })
+        });
+        let steps = steps.collect();
+        self.write_all(steps).await;
+        sleep(3 * SECOND).await;
+        self.get_all(keys, None).await;
     }
 
     pub async fn batch_write(&mut self) {
+        let steps = self.several(10, Self::write_step);
+        self.send_batch(steps, true).await;
+    }
+
+    /// Returns up to `count_max` different keys, at least one.
+    pub fn distinct_keys(&mut self, count_max: usize) -> Vec<Bytes> {
+        let keys: BTreeSet<Bytes> = (0..count_max).map(|_| self.valid_key()).collect();
+        keys.into_iter().collect()
+    }
+
+    async fn send_batch(&mut self, steps: Vec<Step>, has_conditions: bool) {
         // The writes of a batch have no order, so each key occurs once.
-        let steps = self.several(10, Self::write_step).into_iter();
+        let steps = steps.into_iter();
         let steps: BTreeMap<_, _> = steps.map(|one| (key_of(&one).unwrap().clone(), one)).collect();
         let items = steps.iter().map(|(key, step)| {
             let (item, condition) = match step.clone() {
                 Step::Put(put) => (Item::Put(put), self.condition(key)),
                 Step::Delete(delete) => (Item::Delete(delete), self.condition(key)),
                 Step::Increment(increment) => (Item::Increment(increment), None),
+                Step::ExpiringIncrement(increment) => (Item::ExpiringIncrement(increment), None),
                 other => unreachable!("{other:?}"),
             };
+            let condition = condition.filter(|_| has_conditions);
             v1::BatchWriteItem { operation: Some(item), condition, seq: 0 }
         });
         let (items, keyspace) = (items.collect(), self.keyspace.into());
@@ -164,7 +253,7 @@ impl Program {
         });
     }
 
-    async fn get_all(&mut self, keys: Vec<Bytes>, read: Option<v1::ReadOptions>) {
+    pub async fn get_all(&mut self, keys: Vec<Bytes>, read: Option<v1::ReadOptions>) {
         let keyspace = self.keyspace.into();
         let request = v1::BatchGetRequest { keyspace, keys, read, direct: false };
         let response = self.kv().batch_get(request.clone()).await;
@@ -218,11 +307,32 @@ impl Program {
         (done.header, done.revision, done.unchanged_range_ids) = Default::default();
         let steps = if done.succeeded { &txn.success } else { &txn.failure };
         for (step, result) in steps.iter().zip(&mut done.results) {
+            let step = step.operation.as_ref().unwrap();
+            self.note_digest(step, result);
             self.names.rename_entries(&mut result.entries);
-            match key_of(step.operation.as_ref().unwrap()) {
+            match key_of(step) {
                 Ok(key) => self.names.rename(key, &mut result.revision),
                 Err(_) => result.revision = result.revision.min(1),
             }
         }
+        if let [v1::Compare { target: Some(Target::Interval(_)), .. }] = txn.compares[..] {
+            self.transcript
+                .push((format!("{txn:?}"), format!("interval holds: {}", done.succeeded)));
+        }
+    }
+
+    /// Checks the digest of a result and keeps it for compares. Its sum depends on revisions.
+    fn note_digest(&mut self, step: &Step, result: &mut v1::TxnResult) {
+        let Some(digest) = &mut result.digest else { return };
+        let of_entry = |entry: &v1::Entry| KeysDigest::of(&entry.key, Revision(entry.revision));
+        let expected = result.entries.iter().map(of_entry).fold(KeysDigest::default(), Add::add);
+        assert_eq!((digest.count, digest.sum), (expected.count, expected.sum), "{step:?}");
+        let (start, end) = match step.clone() {
+            Step::GetRange(read) => (read.start, read.end),
+            Step::Get(read) => (read.key, read.range_end),
+            other => panic!("{other:?} has a digest"),
+        };
+        self.intervals.push((start, v1::CompareInterval { end, digest: Some(*digest) }));
+        digest.sum = 0;
     }
 }

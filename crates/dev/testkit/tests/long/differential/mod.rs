@@ -2,13 +2,14 @@
 //!
 //! Each keyspace has a [`Program`] with the same seed, which uses the public gRPC API of all nodes.
 //! Their transcripts must be equal. These omit what identifies a range or a time, and have names
-//! for revisions and leases. Programs keep to the documented uses of a `{tag}`: a lease has keys
-//! with one tag, and revisions and the order of events are compared only within a key.
+//! for revisions and leases. Revisions and the order of events are compared only within a key,
+//! because ranges have no common order. [`progress`] compares concurrent clients.
 
 mod coordination;
 mod keys;
 mod names;
 mod program;
+mod progress;
 mod requests;
 mod streams;
 
@@ -34,7 +35,10 @@ const KEYSPACES: [(&str, [u32; 5]); 4] = [
     ("splitting", [1, 2, 4, 8, 16]),
 ];
 /// Text that every transcript contains, unless the sequence has become too weak.
-const EXPECTED: [&str; 11] = [
+const EXPECTED: [&str; 14] = [
+    "interval holds: true",
+    "interval holds: false",
+    "digest: Some",
     "succeeded: true",
     "succeeded: false",
     "applied: false",

@@ -17,6 +17,8 @@ enum Form {
     Get,
     Write,
     Txn,
+    IntervalTxn,
+    ReplacePrefix,
     Retry,
     BatchGet,
     BatchWrite,
@@ -25,13 +27,17 @@ enum Form {
     Lease,
     Lock,
     Expiry,
+    InitialTtl,
+    LeaseEnd,
 }
 
 /// The number of times that each form occurs in a round.
-const ROUND: [(Form, usize); 11] = [
+const ROUND: [(Form, usize); 15] = [
     (Form::Get, 6),
     (Form::Write, 14),
     (Form::Txn, 40),
+    (Form::IntervalTxn, 5),
+    (Form::ReplacePrefix, 2),
     (Form::Retry, 8),
     (Form::BatchGet, 2),
     (Form::BatchWrite, 5),
@@ -40,6 +46,8 @@ const ROUND: [(Form, usize); 11] = [
     (Form::Lease, 8),
     (Form::Lock, 6),
     (Form::Expiry, 1),
+    (Form::InitialTtl, 1),
+    (Form::LeaseEnd, 2),
 ];
 
 /// Requests with their responses. Only the responses are normalized.
@@ -51,8 +59,10 @@ pub struct Program {
     pub names: Names,
     /// The writes that were sent in a session.
     pub repeatable: Vec<Write>,
-    /// The last lease of each tag, which may have been revoked; 0 before the first.
+    /// The leases in use, which may have been revoked; 0 before the first grant.
     pub leases: [u64; 2],
+    /// The intervals that transactions have read, each as its start and a compare with the result.
+    pub intervals: Vec<(Bytes, v1::CompareInterval)>,
     /// The read points of the last transaction.
     pub points: Vec<v1::ReadPoint>,
     pub transcript: Transcript,
@@ -67,6 +77,7 @@ impl Program {
             names: Names::default(),
             repeatable: Vec::new(),
             leases: [0; 2],
+            intervals: Vec::new(),
             points: Vec::new(),
             transcript: Vec::new(),
             nodes,
@@ -84,6 +95,8 @@ impl Program {
                 Form::Get => self.get().await,
                 Form::Write => self.write_one().await,
                 Form::Txn => self.txn().await,
+                Form::IntervalTxn => self.interval_txn().await,
+                Form::ReplacePrefix => self.replace_prefix().await,
                 Form::Retry => self.retry().await,
                 Form::BatchGet => self.batch_get().await,
                 Form::BatchWrite => self.batch_write().await,
@@ -92,6 +105,8 @@ impl Program {
                 Form::Lease => self.lease().await,
                 Form::Lock => self.lock().await,
                 Form::Expiry => self.expiry().await,
+                Form::InitialTtl => self.initial_ttl().await,
+                Form::LeaseEnd => self.lease_end().await,
             }
         }
         self.watch(prefix, token).await;

@@ -2,14 +2,13 @@
 
 use bytes::Bytes;
 use holdfast_model::limits::KEY_BYTES_MAX;
-use holdfast_model::{hashed_part, prefix_end};
+use holdfast_model::prefix_end;
 use holdfast_wire::v1::compare::Target;
 use holdfast_wire::v1::condition::Kind;
 use holdfast_wire::v1::{self, txn_operation::Operation as Step};
 
 use super::program::Program;
 
-pub const TAGS: [&str; 2] = ["x", "y"];
 /// A TTL that outlasts the test.
 pub const HOUR_MS: u64 = 3_600_000;
 const PREFIXES: [&str; 8] = ["", "n/", "n/1", "s/", "s/2", "n/{x}", "s/{y}/", "none/"];
@@ -79,17 +78,31 @@ impl Program {
     }
 
     pub fn compare(&mut self) -> v1::Compare {
+        if self.random.chance(15) {
+            return self.interval_compare();
+        }
         let key = self.key();
         let (target, is_ordered) = match self.random.below(7) {
             0 | 1 => (Target::Revision(self.revision(&key)), true),
             2 => (Target::CreateRevision(self.revision(&key)), true),
             3 => (Target::Version(self.random.below(3)), true),
             4 => (Target::Value(self.value()), true),
-            5 => (Target::LeaseId(self.lease_of(&key)), false),
+            5 => (Target::LeaseId(self.lease_id()), false),
             _ => (Target::Exists(self.random.chance(70)), false),
         };
         let operator = self.pick(if is_ordered { &[1, 1, 1, 2, 3, 4] } else { &[1, 1, 2] });
         v1::Compare { key, operator, target: self.random.chance(99).then_some(target) }
+    }
+
+    /// Returns a compare with a recent read of an interval, or one that it is empty.
+    fn interval_compare(&mut self) -> v1::Compare {
+        let age = self.pick(&[0, 0, 1, usize::MAX]);
+        let (key, interval) = self.intervals.iter().nth_back(age).cloned().unwrap_or_else(|| {
+            let (start, end) = self.interval();
+            (start, v1::CompareInterval { end, digest: None })
+        });
+        let operator = if self.random.chance(95) { 1 } else { 2 };
+        v1::Compare { key, operator, target: Some(Target::Interval(interval)) }
     }
 
     pub fn read_step(&mut self) -> Step {
@@ -106,24 +119,36 @@ impl Program {
 
     /// Returns a write of one key.
     pub fn write_step(&mut self) -> Step {
-        let (key, return_previous) = (self.key(), self.random.chance(50));
-        match self.random.below(8) {
-            0 => Step::Delete(v1::TxnDelete { key, return_previous }),
-            1 | 2 => Step::Increment(v1::TxnIncrement { key, delta: self.pick(&[1, -3, 0]) }),
-            _ => {
-                let (value, ttl_ms) = (self.value(), self.ttl());
-                let is_leased = self.random.chance(if ttl_ms.is_some() { 3 } else { 50 });
-                let lease_id = if is_leased { self.lease_of(&key) } else { 0 };
-                Step::Put(v1::TxnPut {
-                    key,
-                    value,
-                    ttl_ms,
-                    lease_id,
-                    return_previous,
-                    keep_expiry: false,
-                })
+        let (key, delta) = (self.key(), self.pick(&[1, -3, 0]));
+        match self.random.below(9) {
+            0 => Step::Delete(v1::TxnDelete { key, return_previous: self.random.chance(50) }),
+            1 | 2 => Step::Increment(v1::TxnIncrement { key, delta }),
+            3 => {
+                let (ttl_ms, initial_ttl_ms) = self.pick(&[(HOUR_MS, 0), (0, HOUR_MS)]);
+                let increment = v1::TxnExpiringIncrement { key, delta, ttl_ms, initial_ttl_ms };
+                Step::ExpiringIncrement(increment)
             }
+            _ => self.put_step(key),
         }
+    }
+
+    pub fn put_step(&mut self, key: Bytes) -> Step {
+        let (value, return_previous, ttl_ms) = (self.value(), self.random.chance(50), self.ttl());
+        let is_leased = self.random.chance(if ttl_ms.is_some() { 3 } else { 25 });
+        let lease_id = if is_leased { self.lease_id() } else { 0 };
+        let (ttl_ms, initial_ttl_ms) = match ttl_ms {
+            Some(ttl_ms) if self.random.chance(50) => (Some(0), ttl_ms),
+            ttl_ms => (ttl_ms, 0),
+        };
+        Step::Put(v1::TxnPut {
+            key,
+            value,
+            ttl_ms,
+            initial_ttl_ms,
+            lease_id,
+            return_previous,
+            keep_expiry: false,
+        })
     }
 
     pub fn step(&mut self) -> Step {
@@ -137,9 +162,16 @@ impl Program {
         }
     }
 
-    fn lease_of(&self, key: &[u8]) -> u64 {
-        let tag = TAGS.iter().position(|tag| tag.as_bytes() == hashed_part(key));
-        tag.map_or(0, |tag| self.leases[tag])
+    fn lease_id(&mut self) -> u64 {
+        self.pick(&self.leases.clone())
+    }
+}
+
+/// Returns the key of a compare, or as an error the start of its interval.
+pub fn compared_key(compare: &v1::Compare) -> Result<&Bytes, &Bytes> {
+    match compare.target {
+        Some(Target::Interval(_)) => Err(&compare.key),
+        _ => Ok(&compare.key),
     }
 }
 
@@ -152,6 +184,7 @@ pub fn key_of(step: &Step) -> Result<&Bytes, &Bytes> {
         Step::Get(v1::TxnGet { key, .. })
         | Step::Put(v1::TxnPut { key, .. })
         | Step::Delete(v1::TxnDelete { key, .. })
+        | Step::ExpiringIncrement(v1::TxnExpiringIncrement { key, .. })
         | Step::Increment(v1::TxnIncrement { key, .. }) => Ok(key),
     }
 }
