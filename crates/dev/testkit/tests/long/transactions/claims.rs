@@ -12,7 +12,7 @@ fn only_one_of_two_transactions_that_check_each_others_key_succeeds() {
     play(|scene| {
         let votes = scene.hold(point::HAS_VOTES);
         let both = [[A, B], [B, A]].map(|keys| scene.send(2, increment_if(&keys, &keys[..1])));
-        scene.until("both are prepared", |_| votes.arrivals() == 2);
+        scene.wait(MOMENT);
         drop(votes);
         let [first, second] = both.map(|sent| scene.finish(sent).unwrap().succeeded);
         assert!(first != second, "write skew: the transactions returned {first} and {second}");
@@ -21,11 +21,11 @@ fn only_one_of_two_transactions_that_check_each_others_key_succeeds() {
 }
 
 #[test]
-fn ring_of_transactions_that_hold_each_others_home_key_does_not_deadlock() {
+fn ring_of_transactions_that_need_each_others_home_key_does_not_deadlock() {
     play(|scene| {
         let votes = scene.hold(point::HAS_VOTES);
         let ring = [[A, B], [B, C], [C, A]].map(|keys| scene.send(0, increment(&keys)));
-        scene.until("all are prepared", |_| votes.arrivals() == 3);
+        scene.wait(MOMENT);
         drop(votes);
         scene.wait(SECOND);
         assert!(ring.iter().all(|sent| sent.is_finished()), "the transactions are deadlocked");
@@ -75,6 +75,10 @@ fn scan_that_shows_a_put_also_shows_the_transaction_before_it() {
         let waited = scene.hold(point::READ_HAS_WAITED);
         let first = scene.send(0, increment(&[A, B]));
         scene.reach(&finish);
+        // Only a transaction that is older than the scan can claim its keys first.
+        let prepare = scene.hold(point::PROPOSES_PREPARE);
+        let _second = scene.send(0, increment(&[A, B]));
+        scene.reach(&prepare);
         let scan = scene.begin(async |client| client.scan(B).collect().await.unwrap());
         scene.wait(MOMENT / 4);
         drop(finish);
@@ -82,7 +86,7 @@ fn scan_that_shows_a_put_also_shows_the_transaction_before_it() {
         scene.finish(first).unwrap();
 
         let finish = scene.hold(point::PROPOSES_FINISH);
-        let _second = scene.send(0, increment(&[A, B]));
+        drop(prepare);
         scene.reach(&finish);
         scene.ask(async |client| {
             let seen = read(&client, A).await.to_string();

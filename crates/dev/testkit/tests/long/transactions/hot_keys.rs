@@ -1,32 +1,105 @@
-//! Transactions that keep giving way to an older one, which holds the key C.
+//! Transactions that need the same keys. The younger one waits, or the older one aborts it.
+
+use holdfast_env::marks;
+use holdfast_testkit::sim::LinkState;
 
 use super::point;
-use super::requests::{A, ALL, B, C, increment, sums};
-use super::scene::{MOMENT, SECOND, Scene, play, replica};
+use super::requests::{A, ALL, B, C, D, increment, increment_if, sums};
+use super::scene::{MOMENT, SECOND, Scene, play, play_at};
+
+/// The last cluster version with nodes that ignore wounds.
+const VERSION_WITHOUT_WOUNDS: u32 = 6;
 
 #[test]
-fn retries_write_nothing_to_uncontested_ranges() {
+fn older_transaction_breaks_a_deadlock_by_wounding_the_younger_one() {
     play(|scene| {
-        let applied = |scene: &Scene<'_>| {
-            let hosted = replica(scene.cluster, 1, scene.range(B)).unwrap();
-            hosted.replica.reader().point().index.0
-        };
+        let _marks = marks::listen();
+        resolve_deadlock(scene);
+        assert!(marks::passed(marks::TXN_WOUNDED) > 0);
+    });
+}
+
+#[test]
+fn deadlock_is_broken_before_the_upgrade() {
+    play_at(VERSION_WITHOUT_WOUNDS, resolve_deadlock);
+}
+
+/// Lets an older transaction claim B and a younger one C, before each needs the other's key.
+fn resolve_deadlock(scene: &mut Scene<'_>) {
+    // Opens the stream that the delayed prepare takes.
+    assert_eq!(sums(scene.execute(0, increment(&[C]))), [2]);
+    scene.cluster.set_link(0, 2, LinkState::Held);
+    let older = scene.send(0, increment(&ALL));
+    scene.wait(MOMENT / 6);
+    let votes = scene.hold_on(1, point::HAS_VOTES);
+    let younger = scene.send(1, increment(&[B, C]));
+    scene.reach(&votes);
+    drop(votes);
+    scene.cluster.repair_links();
+    scene.wait(SECOND);
+    assert!(older.is_finished() && younger.is_finished(), "the transactions are deadlocked");
+    assert_eq!(sums(scene.finish(older)), [2, 2, 3]);
+    assert_eq!(sums(scene.finish(younger)), [3, 4]);
+}
+
+#[test]
+fn waiting_transactions_commit_in_the_order_of_their_age() {
+    play(|scene| {
+        let votes = scene.hold_on(0, point::HAS_VOTES);
+        let _first = scene.send(0, increment(&[A, C]));
+        scene.reach(&votes);
+        let waiting = [[B, C], [A, C]].repeat(4).into_iter().map(|keys| {
+            scene.wait(MOMENT / 6);
+            scene.send(2, increment(&keys))
+        });
+        let waiting: Vec<_> = waiting.collect();
+        scene.wait(MOMENT);
+        drop(votes);
+        let order = waiting.into_iter().map(|sent| sums(scene.finish(sent))[1]);
+        assert_eq!(order.collect::<Vec<_>>(), Vec::from_iter(3..=10));
+    });
+}
+
+#[test]
+fn contention_makes_progress_before_the_upgrade() {
+    play_at(VERSION_WITHOUT_WOUNDS, |scene| {
+        let orders = [[A, B, C], [B, C, A], [C, A, B], [A, C, B], [B, A, C], [C, B, A]];
+        let votes = scene.hold(point::HAS_VOTES);
+        let ring = [[A, B], [B, C], [C, A]].map(|keys| scene.send(0, increment(&keys)));
+        scene.wait(MOMENT);
+        let mut sent = Vec::from(ring);
+        for (number, keys) in orders.repeat(3).into_iter().enumerate() {
+            sent.push(scene.send(number % 3, increment(&keys)));
+            sent.push(scene.send(number % 3, increment(&keys[..1])));
+            sent.push(scene.send(number % 3, increment_if(&keys, &[keys[0].sibling()])));
+        }
+        drop(votes);
+        scene.wait(5 * SECOND);
+        assert!(sent.iter().all(|sent| sent.is_finished()), "a transaction is still waiting");
+        sent.into_iter().for_each(|sent| drop(scene.finish(sent).unwrap()));
+        assert_eq!(scene.values(), [1 + 2 + 18 + 6; 3]);
+    });
+}
+
+#[test]
+fn waiting_transaction_writes_nothing_to_uncontested_ranges() {
+    play(|scene| {
         let votes = scene.hold_on(0, point::HAS_VOTES);
         let _older = scene.send(0, increment(&[A, C]));
         scene.reach(&votes);
         scene.wait(MOMENT);
         let younger = scene.send(0, increment(&ALL));
         scene.wait(SECOND);
-        let before = applied(scene);
+        let before = scene.applied(B);
         scene.wait(2 * SECOND);
-        assert!(applied(scene) - before <= 2, "parts are stored and aborted again and again");
+        assert!(scene.applied(B) - before <= 2, "parts are stored and aborted again and again");
         drop(votes);
         assert_eq!(sums(scene.finish(younger)), [3, 2, 3]);
     });
 }
 
 #[test]
-fn blocked_request_delays_those_behind_it_only_once() {
+fn transaction_that_waits_for_a_part_does_not_block_its_home() {
     play(|scene| {
         let votes = scene.hold_on(1, point::HAS_VOTES);
         let older = scene.send(1, increment(&[B, C]));
@@ -36,12 +109,15 @@ fn blocked_request_delays_those_behind_it_only_once() {
         scene.wait(MOMENT);
         let behind = [(); 10].map(|()| {
             scene.wait(SECOND / 10);
-            scene.send(0, increment(&[A, B]))
+            scene.send(0, increment(&[A, D]))
         });
         scene.wait(2 * SECOND);
-        assert!(behind.iter().all(|sent| sent.is_finished()), "they pass one by one");
+        assert!(
+            behind.iter().all(|sent| sent.is_finished()),
+            "they wait for a key they do not need"
+        );
         drop(votes);
         assert!(scene.finish(older).is_ok() && scene.finish(blocked).is_ok());
-        assert_eq!(scene.values(), [12, 12, 3]);
+        assert_eq!(scene.values(), [12, 2, 3]);
     });
 }

@@ -23,6 +23,8 @@ pub const A: Key = Key(1);
 pub const B: Key = Key(3);
 pub const C: Key = Key(5);
 pub const ALL: [Key; 3] = [A, B, C];
+/// A key of the fourth range. It does not exist at first.
+pub const D: Key = Key(7);
 
 /// The client of the only session.
 const CLIENT: Bytes = Bytes::from_static(&[7; 16]);

@@ -209,6 +209,13 @@ impl Scene<'_> {
         range(self.cluster, key)
     }
 
+    /// Returns the last log index that a replica of the range of `key` has applied.
+    pub fn applied(&self, key: Key) -> u64 {
+        let machines = 0..self.cluster.nodes();
+        let hosted = machines.filter_map(|machine| replica(self.cluster, machine, self.range(key)));
+        hosted.map(|hosted| hosted.replica.reader().point().index.0).max().unwrap()
+    }
+
     /// Transfers the leadership of the range of `key` to `machine`.
     pub fn lead(&mut self, key: Key, machine: usize) {
         let (range, node) = (self.range(key), self.id(machine));

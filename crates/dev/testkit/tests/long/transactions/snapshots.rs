@@ -1,12 +1,17 @@
 //! Snapshot scans and atomic reads, with changes before and between their two rounds.
 
+use futures_util::future::join;
 use holdfast_client::{Client, Error, Operation, Splits};
+use holdfast_env::marks;
+use holdfast_model::position;
+use holdfast_node::versions::NEWEST;
+use holdfast_runtime::{Deadline, sleep, timeout};
 use holdfast_testkit::sim::Barrier;
 use holdfast_wire::v1::kv_client::KvClient;
 use holdfast_wire::v1::{self, txn_operation};
 
 use super::point;
-use super::requests::{A, ALL, B, C, increment, increment_if, number};
+use super::requests::{self, A, ALL, B, C, D, increment, increment_if, number};
 use super::scene::{BANK, MOMENT, Pending, SECOND, Scene, play, play_apart, play_at};
 
 /// The point before the requests of a round. The first round of a scan does not pass it.
@@ -14,6 +19,8 @@ const READS: &str = "transaction reads";
 const ASKS_FOR_CUT: &str = "scan asks for a cut";
 /// The last cluster version without snapshots.
 const VERSION_BEFORE: u32 = 5;
+/// The last cluster version in which a scan of busy keys takes a cut.
+const VERSION_WITH_CUTS: u32 = 6;
 
 /// The ways to read A, B and C at one moment.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -150,7 +157,7 @@ fn read_begins_again_after_a_split_between_its_rounds() {
 }
 
 #[test]
-fn read_of_keys_that_keep_changing_takes_a_cut_or_a_transaction() {
+fn read_of_keys_that_keep_changing_takes_a_transaction() {
     play_apart(B, |scene| {
         let mut value = 1;
         for (form, rounds) in FORMS.into_iter().zip([2, 6, 6]) {
@@ -168,30 +175,168 @@ fn read_of_keys_that_keep_changing_takes_a_cut_or_a_transaction() {
     });
 }
 
+/// Starts a scan whose keys change in both optimistic attempts. `change` is the second change.
+/// Holds the scan before it makes its keys stand still.
+fn busy_scan(
+    scene: &mut Scene<'_>,
+    change: impl FnOnce(&mut Scene<'_>),
+) -> (Pending<[i64; 3]>, Barrier) {
+    let (reading, mut held) = between_rounds(scene, Form::Scan);
+    scene.execute(0, increment(&[C])).unwrap();
+    next_round(scene, &mut held);
+    scene.reach(&held);
+    change(scene);
+    let busy = scene.hold(ASKS_FOR_CUT);
+    drop(held);
+    scene.reach(&busy);
+    (reading, busy)
+}
+
+fn give_b_a_ttl(scene: &mut Scene<'_>) {
+    scene.ask(async |client| client.put(B, "1").ttl(SECOND).await.unwrap());
+}
+
 #[test]
-fn cut_of_a_scan_hides_no_key_that_a_later_transaction_requires() {
+fn busy_scan_hides_no_key_that_a_later_transaction_requires() {
+    for (version, mark) in
+        [(VERSION_WITH_CUTS, marks::SNAPSHOT_READ_CUT), (NEWEST, marks::SNAPSHOT_READ_CLAIMED)]
+    {
+        play_at(version, move |scene| {
+            let _marks = marks::listen();
+            let (reading, busy) = busy_scan(scene, give_b_a_ttl);
+            let votes = scene.hold(point::HAS_VOTES);
+            let _sent = scene.send(0, increment_if(&[A, B], &[A]));
+            scene.reach(&votes);
+            scene.wait(SECOND);
+            drop(busy);
+            scene.wait(MOMENT);
+            drop(votes);
+            assert_eq!(scene.finish(reading), [2, 0, 2], "a state that never was: {version}");
+            assert_eq!(marks::passed(mark), 1, "{}", mark.name);
+        });
+    }
+}
+
+#[test]
+fn busy_scan_shows_no_key_with_a_ttl_beside_a_write_after_its_expiry() {
+    play(|scene| expire_under_a_scan(scene, give_b_a_ttl));
+}
+
+#[test]
+fn busy_scan_shows_no_key_with_a_lease_beside_a_write_after_its_expiry() {
+    for granted_at in [B, C] {
+        play(move |scene| {
+            expire_under_a_scan(scene, |scene| {
+                scene.ask(async move |client| {
+                    let lease = client.grant_lease(granted_at, SECOND).await.unwrap();
+                    client.put(B, "1").lease(lease.id()).await.unwrap();
+                });
+            });
+        });
+    }
+}
+
+/// Lets the time of B run out while a scan has claimed it. A client that finds B missing then
+/// writes A, which the scan reads last, because the range of A is its home.
+fn expire_under_a_scan(scene: &mut Scene<'_>, limit_b: impl FnOnce(&mut Scene<'_>)) {
+    assert_eq!(position(b"") >> 62, A.position() >> 62);
+    let (reading, busy) = busy_scan(scene, limit_b);
+    let votes = scene.hold_on(0, point::HAS_VOTES);
+    drop(busy);
+    scene.reach(&votes);
+    let observer = scene.begin(async |client| {
+        while requests::read(&client, B).await != 0 {
+            sleep(MOMENT / 6).await;
+        }
+        client.put(A, "7").await.unwrap();
+    });
+    scene.wait(3 * SECOND);
+    drop(votes);
+    let found = scene.finish(reading);
+    assert!(matches!(found, [1, 0 | 1, 2] | [7, 0, 2]), "a state that never was: {found:?}");
+    scene.finish(observer);
+}
+
+#[test]
+fn scans_without_a_pause_and_expiring_keys_do_not_starve_each_other() {
     play(|scene| {
-        let (reading, mut held) = between_rounds(scene, Form::Scan);
-        scene.execute(0, increment(&[C])).unwrap();
-        next_round(scene, &mut held);
-        scene.reach(&held);
-        scene.ask(async |client| client.put(B, "1").ttl(SECOND).await.unwrap());
-        let sharing = scene.hold(ASKS_FOR_CUT);
-        drop(held);
-        scene.reach(&sharing);
-        let votes = scene.hold(point::HAS_VOTES);
-        let _sent = scene.send(0, increment_if(&[A, B], &[A]));
-        scene.reach(&votes);
-        scene.wait(SECOND);
-        drop(sharing);
-        scene.wait(MOMENT);
-        drop(votes);
-        assert_eq!(scene.finish(reading), [2, 0, 2], "a state that never was");
+        let _marks = marks::listen();
+        let end = 5 * SECOND;
+        let writer = scene.begin(async move |client| {
+            for (key, granted_at) in [(A, A), (B, C), (D, A)] {
+                let lease = client.grant_lease(granted_at, 2 * SECOND).await.unwrap();
+                client.put(key.name() + "leased", "0").lease(lease.id()).await.unwrap();
+                client.put(key.name() + "timed", "0").ttl(2 * SECOND).await.unwrap();
+            }
+            let end = Deadline::after(end);
+            while !end.has_passed() {
+                let transfer = client.txn().then(Operation::increment(B, -1));
+                let transfer = transfer.then(Operation::increment(C, 1)).send();
+                let (transfer, put) = join(transfer, client.put(D, "0").ttl(SECOND).send()).await;
+                transfer.and(put).unwrap();
+            }
+        });
+        let scanners = [(); 2].map(|()| {
+            scene.begin(async move |client| {
+                let (end, mut count) = (Deadline::after(end), 0);
+                while !end.has_passed() {
+                    let scan = timeout(2 * SECOND, client.scan("").snapshot().collect()).await;
+                    let entries = scan.expect("a scan is starving").unwrap();
+                    count = entries.len();
+                    assert_eq!(entries.into_iter().map(Some).map(number).sum::<i64>(), 3);
+                }
+                count
+            })
+        });
+        assert_eq!(scanners.map(|scanner| scene.finish(scanner)), [4, 4], "keys do not expire");
+        scene.finish(writer);
+        assert!(marks::passed(marks::SNAPSHOT_READ_CLAIMED) > 0);
     });
 }
 
 #[test]
-fn watch_continues_a_scan_whose_range_split_before_its_cut() {
+fn busy_scan_succeeds_while_the_system_range_has_no_quorum() {
+    play_apart(D, |scene| {
+        let _marks = marks::listen();
+        scene.place(D, [0, 1, 2]);
+        // The system range has a replica on each of the five machines.
+        (2..5).for_each(|machine| scene.cluster.kill(machine));
+        scene.wait(5 * SECOND);
+        let (reading, busy) = busy_scan(scene, |scene| {
+            scene.execute(0, increment(&ALL)).unwrap();
+        });
+        drop(busy);
+        assert_eq!(scene.finish(reading), [2, 2, 3]);
+        assert_eq!(marks::passed(marks::SNAPSHOT_READ_CLAIMED), 1);
+        let is_created = scene.ask(async |client| {
+            let admin = client.cluster();
+            matches!(timeout(SECOND, admin.create_keyspace("new", 1, 1, None)).await, Ok(Ok(_)))
+        });
+        assert!(!is_created, "the system range has a quorum");
+        (2..5).for_each(|machine| scene.cluster.start(machine));
+    });
+}
+
+#[test]
+fn atomic_read_of_one_range_adds_no_log_entry() {
+    play(|scene| {
+        let before = scene.applied(B);
+        scene.ask(async |client| {
+            let entries = client.get_together([B, B.sibling()]).await.unwrap();
+            assert_eq!(entries.into_iter().map(number).collect::<Vec<_>>(), [1, 0]);
+            let read = client.txn().then(Operation::get_prefix(B, 0)).await.unwrap();
+            assert_eq!(read.results[0].entries.len(), 1);
+            let read = client.transact(|mut tx| async move {
+                Ok::<_, Error>((tx.scan(B).await?.len(), tx.get(B.sibling()).await?))
+            });
+            assert_eq!(read.await.unwrap(), (1, None));
+        });
+        assert_eq!(scene.applied(B), before);
+    });
+}
+
+#[test]
+fn watch_continues_a_scan_whose_range_split_before_its_claims() {
     play(|scene| {
         let mut held = scene.hold(READS);
         let listing = scene.begin(async |client: Client| {
