@@ -271,10 +271,11 @@ impl Snapshot {
             if merge::overlap(source, span).is_some() {
                 let mut merge = self.merge(source).await?;
                 while merge.next(|_, position| span.contains(position)).await?.is_some() {}
-                let mut leases = self.leases(source);
-                while leases.next().await?.is_some() {}
             }
         }
+        // A key can have a lease of any span.
+        let mut leases = self.leases(Span::ALL);
+        while leases.next().await?.is_some() {}
         let mut auth = self.auth();
         while auth.next().await?.is_some() {}
         Ok(())

@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use holdfast_client::Error as ClientError;
+use holdfast_model::NodeId;
 use holdfast_wire::v1::{BackupPart, BackupReadRequest, BackupReadResponse, KeyspaceKind};
 use parking_lot::Mutex;
 
@@ -140,6 +141,20 @@ impl<'a> Copier<'a> {
                     holdfast_runtime::sleep(READ_PAUSE).await;
                 }
                 page => return Ok(page?),
+            }
+        }
+    }
+
+    /// Returns the cluster version, with the same retries.
+    pub async fn cluster_version(&self) -> Result<u32> {
+        let mut attempts = READ_ATTEMPTS_MAX;
+        loop {
+            attempts -= 1;
+            match self.job.source.status(NodeId(0)).await {
+                Err(error) if attempts > 0 && is_replica_failure(&error) => {
+                    holdfast_runtime::sleep(READ_PAUSE).await;
+                }
+                status => return Ok(status?.cluster_version),
             }
         }
     }

@@ -80,6 +80,16 @@ pub fn increment(keyspace: &CutKeyspace, parent: &Manifest) -> Option<KeyspaceBa
     Some(KeyspaceBackup { settings, is_base: false, spans, cuts: Vec::new() })
 }
 
+/// Returns whether a keyspace has several spans and leases, which is necessary for a key to have a
+/// lease of another span. The cuts of an increment also use the leases of its `parent`.
+pub fn has_leases_and_spans(keyspaces: &[KeyspaceBackup], parent: Option<&Manifest>) -> bool {
+    let has_leases = |it: &KeyspaceBackup| it.spans.iter().any(|span| span.leases.records > 0);
+    keyspaces.iter().filter(|keyspace| keyspace.spans.len() > 1).any(|keyspace| {
+        let previous = parent.and_then(|parent| parent.keyspace(keyspace.settings.id));
+        has_leases(keyspace) || !keyspace.is_base && previous.is_some_and(has_leases)
+    })
+}
+
 /// Stores in each of `keyspaces` the cuts that it can be restored to, and returns their summaries.
 /// These are the backup's own `cut`, and the `recorded` cuts between `after_ms` and it. A recorded
 /// cut is dropped if one of its revisions lies outside those that the increments cover.

@@ -25,6 +25,8 @@ use holdfast_wire::v1::{
 use super::claim::unless_stopped;
 use super::copy::{Copier, ReadParams, SPANS_IN_FLIGHT};
 use super::cut::{Cut, covers_ring};
+use super::plan;
+use super::steps::REMOTE_LEASES_CLUSTER_VERSION;
 use super::{Created, Event, Job, malformed};
 use crate::catalog::Catalog;
 use crate::format::{CutSummary, KeyspaceBackup, Manifest, SpanBackup, SpanPoint, pack_cuts};
@@ -144,7 +146,9 @@ impl Job {
         summary.recoveries = view.map.recoveries;
         summary.rollbacks = catalog.lineage_of(summary.recoveries).rollbacks;
         summary.cuts = vec![CutSummary { wall_ms: view.cut.wall_ms, ..CutSummary::default() }];
-        self.finish(copier, summary, keyspaces, users).await
+        let has_remote_leases = plan::has_leases_and_spans(&keyspaces, None)
+            && view.statuses.iter().any(|it| it.cluster_version >= REMOTE_LEASES_CLUSTER_VERSION);
+        self.finish(copier, summary, keyspaces, users, has_remote_leases).await
     }
 
     async fn salvage_users(&self) -> Option<ExportUsersResponse> {

@@ -42,6 +42,8 @@ use crate::{Error, Result};
 
 /// The number of cuts that a backup tries if keyspaces are dropped or replaced while it reads them.
 const CUTS_MAX: u32 = 3;
+/// The first cluster version in which a key can have a lease of another range.
+pub(super) const REMOTE_LEASES_CLUSTER_VERSION: u32 = 7;
 /// Maximum amount by which the time of a cut is raised to be later than the last backup.
 pub(super) const CLOCK_STEP_MS_MAX: u64 = 60_000;
 /// The time limit for deleting the objects of a failed backup.
@@ -293,7 +295,11 @@ impl Job {
         }
         let after_ms = parent.map_or(0, |parent| parent.summary.wall_ms());
         summary.cuts = plan::attach_cuts(&mut keyspaces, cut, &draft.recorded, after_ms);
-        self.finish(copier, summary, keyspaces, users).await
+        // The version is requested after the cut, so it is not older than that of the data.
+        let has_remote_leases = parent.is_some_and(|parent| parent.has_remote_leases)
+            || plan::has_leases_and_spans(&keyspaces, parent)
+                && copier.cluster_version().await? >= REMOTE_LEASES_CLUSTER_VERSION;
+        self.finish(copier, summary, keyspaces, users, has_remote_leases).await
     }
 
     /// Returns the summary of a full backup of `cut`, without its cuts and contents.
@@ -326,6 +332,7 @@ impl Job {
         mut summary: Summary,
         keyspaces: Vec<KeyspaceBackup>,
         users: Option<ExportUsersResponse>,
+        has_remote_leases: bool,
     ) -> Result<Manifest> {
         let objects = copier.writer.finish().await?;
         summary.bytes = objects.iter().map(|object| object.bytes).sum();
@@ -337,8 +344,8 @@ impl Job {
             summary.missing_spans += spans.iter().filter(|span| span.is_missing).count() as u32;
         }
         let key_id = self.archive.key().map(Key::id);
-        let manifest =
-            Manifest { summary, contents: Contents { keyspaces, objects, users }, key_id };
+        let contents = Contents { keyspaces, objects, users };
+        let manifest = Manifest { summary, contents, key_id, has_remote_leases };
         // Objects can have been pruned or unmounted since they were written.
         let damaged = self.archive.objects(&manifest)?.check_sizes().await?;
         damaged.into_iter().next().map_or(Ok(manifest), Err)

@@ -12,6 +12,9 @@
 //! authenticated too. The checksum is the xxh3 of the stored bytes, seeded with that of the salt,
 //! the offset and those ten bytes. So even without a key, a frame is valid only at its own offset
 //! in its own object.
+//!
+//! The version is 1. A manifest has version 2 if a key may have a lease of another span. The layout
+//! is the same, but releases before 0.4.0 would restore the backup without such keys.
 
 use bytes::{Buf, Bytes};
 use ring::aead::{Aad, LessSafeKey, Nonce};
@@ -22,7 +25,8 @@ use crate::{Error, Result};
 
 pub const DATA_MAGIC: [u8; 8] = *b"HFBKDATA";
 pub const MANIFEST_MAGIC: [u8; 8] = *b"HFBKMANI";
-const VERSION: u32 = 1;
+pub const VERSION: u32 = 1;
+pub const REMOTE_LEASES_VERSION: u32 = 2;
 
 pub const HEADER_BYTES: usize = 60;
 pub const SALT_BYTES: usize = 32;
@@ -48,6 +52,7 @@ pub enum FrameKind {
 
 /// The header of an object.
 pub struct Header {
+    pub version: u32,
     pub key_id: Option<KeyId>,
     pub salt: [u8; SALT_BYTES],
 }
@@ -79,7 +84,7 @@ impl Header {
     pub fn encode(&self, magic: [u8; 8], out: &mut Vec<u8>) {
         assert!(out.is_empty());
         out.extend(magic);
-        out.extend(VERSION.to_le_bytes());
+        out.extend(self.version.to_le_bytes());
         out.extend(self.key_id.map_or([0; 8], |id| id.0));
         out.extend(self.salt);
         out.extend(xxh3_64(out).to_le_bytes());
@@ -100,10 +105,10 @@ impl Header {
         if rest.get_u64_le() != checksum {
             return Err(Error::corrupt(object, "the checksum of its header does not match"));
         }
-        if version != VERSION {
+        if !(VERSION..=REMOTE_LEASES_VERSION).contains(&version) {
             return Err(Error::TooNew { object: object.to_owned(), version });
         }
-        Ok(Self { key_id: (key_id != 0).then_some(KeyId(key_id.to_le_bytes())), salt })
+        Ok(Self { version, key_id: (key_id != 0).then_some(KeyId(key_id.to_le_bytes())), salt })
     }
 }
 

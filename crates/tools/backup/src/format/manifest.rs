@@ -21,7 +21,7 @@ use prost::Message;
 
 use super::frame::{
     CompressedFrame, FrameCodec, FrameHeader, FrameKind, HEADER_BYTES, Header, MANIFEST_MAGIC,
-    SALT_BYTES, corrupt_frame,
+    REMOTE_LEASES_VERSION, SALT_BYTES, VERSION, corrupt_frame,
 };
 use super::{Key, KeyId, PackedCut, SpanPoint, cuts};
 use crate::{Error, Result};
@@ -38,6 +38,9 @@ pub struct Manifest {
     pub contents: Contents,
     /// The ID of the key that encrypts the manifest and the objects, if they are encrypted.
     pub key_id: Option<KeyId>,
+    /// Whether a key of this backup, or of one that it builds on, may have a lease of another span.
+    /// It is stored as the version in the header, so that earlier releases reject the backup.
+    pub has_remote_leases: bool,
 }
 
 /// The identity of a backup, its position in its chain, and what can be restored from it.
@@ -266,6 +269,7 @@ pub struct Object {
 /// A manifest whose header has been decoded.
 pub struct ManifestReader<'a> {
     pub key_id: Option<KeyId>,
+    version: u32,
     codec: FrameCodec,
     content: &'a [u8],
     object: &'a str,
@@ -288,7 +292,8 @@ impl Manifest {
         let mut salt = [0; SALT_BYTES];
         entropy.fill(&mut salt);
         let mut out = Vec::new();
-        Header { key_id: self.key_id, salt }.encode(MANIFEST_MAGIC, &mut out);
+        let version = if self.has_remote_leases { REMOTE_LEASES_VERSION } else { VERSION };
+        Header { version, key_id: self.key_id, salt }.encode(MANIFEST_MAGIC, &mut out);
         let codec = FrameCodec::new(&salt, key);
         codec.append(
             &mut out,
@@ -322,7 +327,8 @@ impl Manifest {
         if !contents.keyspaces.iter().all(covers_ring) {
             return Err(Error::corrupt(object, "the spans of a keyspace do not cover the ring"));
         }
-        Ok(Self { summary, contents, key_id: opened.key_id })
+        let has_remote_leases = opened.version >= REMOTE_LEASES_VERSION;
+        Ok(Self { summary, contents, key_id: opened.key_id, has_remote_leases })
     }
 
     /// Returns the keyspace with this ID.
@@ -333,9 +339,9 @@ impl Manifest {
 
 impl<'a> ManifestReader<'a> {
     pub fn new(content: &'a [u8], keys: &[Key], object: &'a str) -> Result<Self> {
-        let Header { key_id, salt } = Header::decode(MANIFEST_MAGIC, content, object)?;
+        let Header { version, key_id, salt } = Header::decode(MANIFEST_MAGIC, content, object)?;
         let key = Key::find(keys, key_id, object)?;
-        Ok(Self { key_id, codec: FrameCodec::new(&salt, key), content, object })
+        Ok(Self { key_id, version, codec: FrameCodec::new(&salt, key), content, object })
     }
 
     /// Returns the number of bytes from the start of the manifest that the summary needs.

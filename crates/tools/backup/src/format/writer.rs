@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use tokio::sync::Semaphore;
 
-use super::frame::{CompressedFrame, DATA_MAGIC, FrameCodec, Header, SALT_BYTES};
+use super::frame::{CompressedFrame, DATA_MAGIC, FrameCodec, Header, SALT_BYTES, VERSION};
 use super::record::pack;
 use super::{Extent, Key, OBJECT_BYTES, Object, Record, Run, object_name};
 use crate::store::Store;
@@ -155,7 +155,8 @@ impl Writer {
         self.entropy.fill(&mut salt);
         // Most increments have one small object. Later ones are filled, and must not be copied.
         let mut content = Vec::with_capacity(if index == 0 { 0 } else { self.object_bytes });
-        Header { key_id: self.key.as_ref().map(Key::id), salt }.encode(DATA_MAGIC, &mut content);
+        let key_id = self.key.as_ref().map(Key::id);
+        Header { version: VERSION, key_id, salt }.encode(DATA_MAGIC, &mut content);
         OpenObject { index, salt, codec: FrameCodec::new(&salt, self.key.as_ref()), content }
     }
 

@@ -82,7 +82,9 @@ impl Cluster {
             }
             for version in request.versions {
                 assert!(span.contains(position(&version.key)));
-                assert!(version.lease_id == 0 || state.leases.contains_key(&version.lease_id));
+                let lease = version.lease_id;
+                let is_local = lease != 0 && span.contains(LeaseId(lease).position());
+                assert!(!is_local || state.leases.contains_key(&lease));
                 assert!(state.keys.insert(version.key.clone(), version).is_none(), "twice");
             }
             state.auth.extend(request.auth);
@@ -232,15 +234,23 @@ async fn range_that_lacks_a_key_fails_its_verification() {
 }
 
 #[tokio::test]
-async fn ranges_that_would_part_a_lease_from_its_keys_are_refused() {
-    let mut chain = Chain::new(1, 1);
-    for number in 0..8 {
-        chain.put(&format!("key/{number}"), "value".into(), LeaseId::new(0, 1).0, 0);
+async fn keys_are_restored_with_a_lease_of_any_span() {
+    for ranges in [1, 4] {
+        let mut chain = Chain::new(1, ranges);
+        for number in 0..16 {
+            chain.put(&format!("key/{number}"), "value".into(), LeaseId::new(0, 1).0, 0);
+        }
+        chain.back_up().await;
+        let (cut, snapshot) = (&chain.cuts[0], chain.snapshot(&chain.cuts[0]).await);
+        // The last target is a single range without the lease, as after a recovery.
+        let rings = [1, 4, 16].map(Span::split_ring).into_iter();
+        for spans in rings.chain([vec![Span::split_ring(2)[1]]]) {
+            let cluster = Cluster::new(spans, cut);
+            assert!(cluster.fill(&snapshot, 9, true).await.unwrap() > 0);
+            cluster.assert_restored(cut, 0, &format!("a backup of {ranges} ranges"));
+            assert_eq!(cluster.state.lock().left_out, 0);
+        }
     }
-    chain.back_up().await;
-    let cluster = Cluster::new(Span::split_ring(4), &chain.cuts[0]);
-    let error = cluster.fill(&chain.snapshot(&chain.cuts[0]).await, 9, false).await.unwrap_err();
-    assert!(matches!(&error, Error::Invalid(text) if text.contains("--ranges 1")), "{error}");
 }
 
 #[tokio::test]

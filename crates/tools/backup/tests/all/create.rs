@@ -282,3 +282,44 @@ async fn equal_locations_on_two_servers_have_their_own_schedules() {
         assert_eq!((&here.schedule, &here.chain), (&first.schedule, &first.id));
     }
 }
+
+/// Creates a backup, and returns the version in the header of its manifest.
+async fn format_version(world: &World, is_full: bool) -> u8 {
+    let summary = world.try_create(is_full).await.unwrap();
+    world.store.inner.objects()[&format!("{}/MANIFEST", summary.directory())][8]
+}
+
+#[tokio::test(start_paused = true)]
+async fn manifest_has_version_2_only_if_a_key_may_have_a_lease_of_another_span() {
+    let cases = [(7, 2, true, 2), (6, 2, true, 1), (7, 1, true, 1), (7, 2, false, 1)];
+    for (cluster_version, ranges, has_lease, expected) in cases {
+        let world = World::new();
+        world.with(|state| {
+            state.cluster_version = cluster_version;
+            state.create("jobs", ranges);
+            state.keyspace("jobs").leases.extend(has_lease.then_some(LeaseId::new(0, 1).0));
+        });
+        assert_eq!(format_version(&world, true).await, expected, "{cluster_version}, {ranges}");
+        assert_eq!(world.check_cuts().await, 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn chain_has_version_2_from_a_split_with_leases_until_the_next_full_backup() {
+    let world = World::new();
+    world.with(|state| {
+        state.cluster_version = 7;
+        state.create("jobs", 1);
+        state.keyspace("jobs").leases.push(LeaseId::new(0, 1).0);
+    });
+    assert_eq!(format_version(&world, false).await, 1);
+    // A cut before the next backup can have the lease, and one of its keys in the other half.
+    world.with(|state| {
+        state.keyspace("jobs").split(1 << 63);
+        state.keyspace("jobs").leases.clear();
+    });
+    for (is_full, expected) in [(false, 2), (false, 2), (true, 1)] {
+        assert_eq!(format_version(&world, is_full).await, expected);
+    }
+    assert_eq!(world.check_cuts().await, 4);
+}

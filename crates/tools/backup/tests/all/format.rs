@@ -149,6 +149,26 @@ async fn golden_files_are_read_and_written_unchanged() {
 }
 
 #[tokio::test]
+async fn golden_manifest_with_remote_leases_has_version_2_and_later_ones_are_rejected() {
+    let manifest = write(&archive(&Arc::default(), false), &small(), 4096).await;
+    let manifest = Manifest { has_remote_leases: true, ..manifest };
+    let content = manifest.encode(None, &Counter::default()).unwrap();
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/v2-plain.manifest");
+    if std::env::var_os("BLESS").is_some() {
+        std::fs::write(&path, &content).unwrap();
+    }
+    let mut stored = std::fs::read(&path).unwrap();
+    assert!(stored == content && stored[8..12] == 2_u32.to_le_bytes());
+    assert_eq!(Manifest::decode(&stored, &[], "m"), Ok(manifest));
+
+    stored[8] = 3;
+    let checksum = xxhash_rust::xxh3::xxh3_64(&stored[..52]);
+    stored[52..60].copy_from_slice(&checksum.to_le_bytes());
+    let too_new = Error::TooNew { object: "m".into(), version: 3 };
+    assert_eq!(Manifest::decode(&stored, &[], "m"), Err(too_new));
+}
+
+#[tokio::test]
 async fn every_flipped_bit_and_truncation_of_a_manifest_is_corruption() {
     for is_encrypted in [false, true] {
         let store = Arc::<Flaky>::default();

@@ -33,6 +33,7 @@ pub struct State {
     pub last_id: u64,
     pub users: u32,
     pub recoveries: u64,
+    pub cluster_version: u32,
     /// The keyspaces at each cut, by time.
     pub cuts: BTreeMap<u64, BTreeMap<String, Keys>>,
     pub schedules: BTreeMap<String, Schedule>,
@@ -332,7 +333,11 @@ impl Source for Model {
             applied_index,
             ..Default::default()
         };
-        let status = self.state.lock().nodes.get(&node.0).map(|replicas| v1::StatusResponse {
+        let (state, none) = (self.state.lock(), BTreeMap::new());
+        // Node 0 is whichever receives the request.
+        let replicas = state.nodes.get(&node.0).or((node.0 == 0).then_some(&none));
+        let status = replicas.map(|replicas| v1::StatusResponse {
+            cluster_version: state.cluster_version,
             cluster_id: CLUSTER_ID.to_vec().into(),
             node_id: node.0,
             replicas: replicas.iter().map(replica).collect(),
