@@ -150,7 +150,7 @@ pub async fn run(
     let (recorder, workload) = (load.recorder().clone(), load.workload().clone());
     let pause_max = plan(seed, strikes).pause_max * PAUSES_PER_TRANSACTION;
     let across = match has_transactions {
-        true => Some(transactions::open(&client, seed, pause_max, &recorder).await),
+        true => Some(transactions::open(cluster, &client, seed, pause_max, &recorder).await?),
         false => None,
     };
     let (counts, lost) = match stricken(cluster, &client, load, across, strikes, stand).await {

@@ -1,4 +1,5 @@
-//! Transactions across ranges beside the load of a run.
+//! Transactions across ranges beside the load of a run. From cluster version 7, they include
+//! compares of prefixes, and leases on keys of other ranges.
 
 use std::time::Duration;
 
@@ -13,8 +14,8 @@ use crate::cluster::Cluster;
 const VERSION: u32 = 6;
 /// One in this many runs has none, because they keep the checker `revisions` from counting.
 const WITHOUT_EVERY: u64 = 4;
-/// The minimum numbers of responses, and of views of the bank.
-const FACTS_MIN: [usize; 2] = [10, 3];
+/// The minimum numbers of responses, of views of the bank, and of reads of keys with leases.
+const FACTS_MIN: [usize; 3] = [10, 3, 1];
 
 /// Whether the run with this seed has transactions.
 pub(super) async fn are_due(cluster: &Cluster, seed: u64) -> Result<bool> {
@@ -28,18 +29,22 @@ pub(super) async fn are_supported(cluster: &Cluster) -> Result<bool> {
 
 /// Prepares the workload in the keyspace of `client`.
 pub(super) async fn open(
+    cluster: &Cluster,
     client: &Client,
     seed: u64,
     pause_max: Duration,
     recorder: &Recorder,
-) -> Transactions {
-    let transactions = Transactions::new(Plan { seed, pause_max, trusts_clocks: true }, recorder);
+) -> Result<Transactions> {
+    let cluster_version = cluster.status(1).await?.cluster_version;
+    let plan =
+        Plan { seed, pause_max, trusts_clocks: true, has_erratic_clocks: false, cluster_version };
+    let transactions = Transactions::new(plan, recorder);
     transactions.open(client).await;
-    transactions
+    Ok(transactions)
 }
 
 /// Returns the numbers of facts by checker.
-pub(super) fn judge(transactions: &Transactions) -> Result<[(&'static str, usize); 2]> {
+pub(super) fn judge(transactions: &Transactions) -> Result<Vec<(&'static str, usize)>> {
     let explain = |why| anyhow!("{why}\n{}", transactions.rejected().join("\n"));
     let judged = transactions.judge().map_err(explain)?;
     let is_enough = judged.iter().zip(FACTS_MIN).all(|((_, facts), min)| *facts >= min);

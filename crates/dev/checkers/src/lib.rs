@@ -14,6 +14,7 @@ pub mod commits;
 pub mod guards;
 pub mod history;
 pub mod kv;
+pub mod leases;
 pub mod liveness;
 pub mod names;
 pub mod replay;

@@ -228,6 +228,9 @@ impl Restores {
         {
             return Err(format!("{lost:?} was not restored"));
         }
+        if let Some(transactions) = &self.transactions {
+            transactions.check_restored_leases(&restored).await?;
+        }
         let drop = async || match self.client.cluster().drop_keyspace(name).await {
             Err(Error::UnknownKeyspace(_)) => Ok(()),
             dropped => dropped,

@@ -187,6 +187,9 @@ const MISSED_SPLIT: Scenario = testkit(
     "splits",
     "a_node_that_has_missed_a_split_serves_no_token_or_read_point_of_the_halves_from_the_whole",
 );
+/// The modules of the seeds that compare the progress of one range with that of many.
+const PROGRESS: &str = "differential::progress::progress_does_not_depend_on_ranges";
+const MORE_PROGRESS: &str = "differential::progress::extended::progress_does_not_depend_on_ranges";
 const CLAIMED_TTL: Scenario =
     testkit("transactions::claims", "key_with_a_ttl_outlasts_the_transaction_that_requires_it");
 const SLOW_COORDINATOR: Scenario =
@@ -841,8 +844,72 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
     (
         d::NO_WOUND,
         &[testkit(
-            "transactions::claims",
-            "ring_of_transactions_that_hold_each_others_home_key_does_not_deadlock",
+            "transactions::hot_keys",
+            "older_transaction_breaks_a_deadlock_by_wounding_the_younger_one",
+        )],
+    ),
+    (
+        d::LOSER_TAKES_TURN,
+        &[
+            testkit(MORE_PROGRESS, "seed_2"),
+            testkit(
+                "transactions::refutations",
+                "failed_compare_at_the_home_adds_no_log_entry_to_other_ranges",
+            ),
+        ],
+    ),
+    (d::PREPARE_GIVES_WAY, &[testkit(PROGRESS, "seed_6")]),
+    (d::OUTAGE_FORGOTTEN, &[testkit(PROGRESS, "seed_11"), testkit(MORE_PROGRESS, "seed_16")]),
+    (
+        d::REFUTED_UNRECORDED,
+        &[
+            testkit(
+                "transactions::refutations",
+                "retry_of_a_commit_succeeds_although_its_compares_fail_now",
+            ),
+            testkit(
+                "transactions::refutations",
+                "delayed_copy_of_a_refuted_transaction_does_not_commit",
+            ),
+        ],
+    ),
+    (
+        d::INTERVAL_UNCLAIMED,
+        &[
+            testkit("campaigns", "undirected_seeds_have_no_phantom_and_sweep_their_leases"),
+            Scenario::Swarm { first: 2_000, last: 2_060 },
+        ],
+    ),
+    (
+        d::REMOTE_KEYS_FORGOTTEN,
+        &[testkit(
+            "transactions::leases",
+            "every_form_of_put_attaches_a_key_that_the_revocation_deletes",
+        )],
+    ),
+    (
+        d::UNBOUND_BLINDLY,
+        &[testkit("transactions::leases", "keys_that_have_left_their_lease_survive_it")],
+    ),
+    (
+        d::UNBOUND_WHILE_LIVE,
+        &[testkit(
+            "transactions::leases",
+            "sweep_of_a_previous_leader_spares_a_lease_that_was_granted_again",
+        )],
+    ),
+    (
+        d::PRUNED_UNCOMPARED,
+        &[testkit(
+            "transactions::leases",
+            "key_that_returns_to_its_lease_during_the_pruning_stays_attached",
+        )],
+    ),
+    (
+        d::NO_REPAIR,
+        &[testkit(
+            "transactions::leases",
+            "restored_keys_are_attached_to_their_lease_again_in_any_number_of_ranges",
         )],
     ),
     (

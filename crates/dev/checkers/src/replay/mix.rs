@@ -11,11 +11,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_env::sim::Random;
 use holdfast_kv::command::{
-    Compact, Condition, Delete, Increment, LeaseGrant, LeaseRevoke, LockAcquire, LockKeepAlive,
-    LockRelease, Put, SessionClose, SessionOpen,
+    Compact, Compare, Condition, Delete, DeleteRange, Increment, LeaseGrant, LeaseRevoke,
+    LockAcquire, LockKeepAlive, LockRelease, Put, RangeRead, SessionClose, SessionOpen, Txn,
+    TxnOperation,
 };
-use holdfast_kv::{Command, LockOwnerStatus, Operation, Outcome};
-use holdfast_model::{ClientId, LeaseId, position};
+use holdfast_kv::{Command, LockOwnerStatus, Operation, Outcome, TxnResult};
+use holdfast_model::{ClientId, KeysDigest, LeaseId, position};
+
+use super::transactions::digest;
 
 /// The names of the locks.
 const LOCKS: [&str; 2] = ["a", "b"];
@@ -53,6 +56,10 @@ pub enum Write {
     Session,
     /// A compaction of history, or more often a put.
     Compact,
+    /// A put or an increment with a TTL that applies only if it creates the key.
+    InitialTtl,
+    /// A transaction that compares an interval with its last read, and may replace its keys.
+    Interval,
 }
 
 /// A kind of read.
@@ -131,6 +138,8 @@ pub struct Mix {
     tokens: Vec<LockKeepAlive>,
     /// Whether a session was opened; the replay takes their idle time from that response.
     has_session: bool,
+    /// The digest of the interval of transactions, as the last one has read it.
+    digest: KeysDigest,
     /// The commands that were sent in sessions.
     sent: Vec<Command>,
 }
@@ -196,6 +205,13 @@ impl Mix {
         Self { tag: tag.expect("half of all tags are in the upper half"), ..self }
     }
 
+    /// Returns the same mix with the writes that require cluster version 7.
+    #[must_use]
+    pub fn with_intervals(mut self) -> Self {
+        self.writes.extend([Write::InitialTtl, Write::Interval, Write::Interval]);
+        self
+    }
+
     /// Returns the key with this number.
     pub fn key(&self, number: u64) -> Bytes {
         format!("{}k{number}", self.tag).into()
@@ -233,6 +249,7 @@ impl Mix {
             Write::Lease | Write::Renew => Command::single(self.lease_operation(random)),
             Write::Lock => Command::single(self.lock_operation(random)),
             Write::Session => self.session_command(random),
+            Write::Interval => Command::single(self.transaction(random)),
             Write::Compact if random.chance(20) => {
                 Command::single(Compact { revision: recent(random, self.revision + 1, 50) })
             }
@@ -247,6 +264,11 @@ impl Mix {
     pub fn note(&mut self, command: &Command, outcomes: &[Outcome], revision: u64) {
         self.revision = self.revision.max(revision);
         self.has_session |= matches!(outcomes, [Outcome::Session { .. }]);
+        if let [Outcome::Txn(txn)] = outcomes
+            && let Some(TxnResult::Range { entries, .. }) = txn.results.last()
+        {
+            self.digest = digest(entries);
+        }
         if let [Outcome::Lock(lock)] = outcomes
             && let LockOwnerStatus::Held { token } = lock.standing
             && let Some(Operation::LockAcquire(acquire)) = &command.items[0].operation
@@ -273,13 +295,34 @@ impl Mix {
             _ => None,
         };
         let return_previous = may_read && random.chance(30);
-        let ttl_ms = if kind == Write::Ttl { pick(random, &TTLS_MS) } else { 0 };
+        let is_initial_ttl = kind == Write::InitialTtl;
+        let ttl_ms = if kind == Write::Ttl || is_initial_ttl { pick(random, &TTLS_MS) } else { 0 };
         let key = self.key(random.below(self.keys));
         match kind {
             Write::Delete => Delete { key, return_previous, condition }.into(),
-            Write::Increment => Increment { key, delta: 1, ttl_ms, is_initial_ttl: false }.into(),
-            _ => Put { ttl_ms, return_previous, condition, ..self.put(random) }.into(),
+            _ if kind == Write::Increment || is_initial_ttl && random.chance(50) => {
+                Increment { key, delta: 1, ttl_ms, is_initial_ttl }.into()
+            }
+            _ => Put { ttl_ms, is_initial_ttl, return_previous, condition, ..self.put(random) }
+                .into(),
         }
+    }
+
+    /// Returns a transaction on the keys whose numbers begin with 0 or 1. Both branches read them.
+    fn transaction(&mut self, random: &mut Random) -> Txn {
+        let (start, end) = (self.key(0), self.key(2));
+        let compares = vec![Compare::of_interval(start.clone(), end.clone(), self.digest)];
+        let delete = DeleteRange { start: start.clone(), end: end.clone(), ..<_>::default() };
+        let read = TxnOperation::Range(RangeRead { start, end, ..RangeRead::default() });
+        let (key, ttl_ms) = (self.key(random.below(2)), pick(random, &TTLS_MS));
+        let put = Put { key, ttl_ms, ..self.put(random) };
+        let writes = match random.below(4) {
+            0 => vec![TxnOperation::DeleteRange(delete)],
+            1 => vec![TxnOperation::Put(Put { is_initial_ttl: true, ..put })],
+            _ => vec![TxnOperation::DeleteRange(delete), TxnOperation::Put(put)],
+        };
+        let success = writes.into_iter().chain([read.clone()]).map(Into::into).collect();
+        Txn { compares, success, failure: vec![read.into()] }
     }
 
     fn lease_operation(&mut self, random: &mut Random) -> Operation {

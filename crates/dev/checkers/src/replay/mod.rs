@@ -28,6 +28,7 @@ mod sessions;
 #[cfg(test)]
 mod tests;
 mod time;
+mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

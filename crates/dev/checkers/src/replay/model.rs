@@ -1,8 +1,9 @@
 //! The reference model: the state machine of a range in plain maps, with all versions of its keys,
 //! its leases and its timers. `clock_ms` is *range time*, the replicated clock that drives expiry.
 //!
-//! It covers single-key operations, leases, locks with a TTL, sessions, expiry and compaction. Any
-//! other operation changes nothing here.
+//! It covers single-key operations, transactions on intervals, leases, locks with a TTL, sessions,
+//! expiry and compaction. Any other operation changes nothing here. That includes the steps of
+//! transactions across ranges, which `crate::transactions` and `crate::leases` check.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,6 +30,13 @@ struct Lease {
     expires_at_ms: u64,
 }
 
+/// The lease and the expiry of a key; 0 = none.
+#[derive(Clone, Copy)]
+pub(super) struct Lifetime {
+    lease: LeaseId,
+    expires_at_ms: u64,
+}
+
 /// The state of a range.
 #[derive(Default)]
 pub(super) struct Model {
@@ -46,7 +54,7 @@ pub(super) struct Model {
     /// The range time until which the range counts as recently split off; see `sessions`.
     pub(super) young_until_ms: u64,
     /// The positions of each key's changes in `changes`.
-    versions: BTreeMap<Bytes, Vec<usize>>,
+    pub(super) versions: BTreeMap<Bytes, Vec<usize>>,
     leases: BTreeMap<u64, Lease>,
     compacted: u64,
     /// The time of each timer. Renewals do not move it: it is set again when it fires too early.
@@ -77,6 +85,7 @@ impl Model {
             Operation::Put(put) => self.put(put),
             Operation::Delete(delete) => Ok(self.delete(delete)),
             Operation::Increment(increment) => self.increment(increment),
+            Operation::Txn(txn) => Ok(self.transact(txn)),
             Operation::LeaseGrant(grant) => self.grant_lease(grant),
             Operation::LeaseRevoke(revoke) => self.end_lease(revoke.id).map(Outcome::Lease),
             Operation::Renew(renew) => Ok(self.renew(&renew.leases)),
@@ -119,7 +128,7 @@ impl Model {
     }
 
     /// Records a change of a key at the current revision.
-    fn change(&mut self, key: &Bytes, entry: Option<Entry>) {
+    pub(super) fn change(&mut self, key: &Bytes, entry: Option<Entry>) {
         let expiry = entry.as_ref().map(|entry| entry.expires_at_ms).filter(|at_ms| *at_ms != 0);
         self.set_timer(Subject::Key(key.clone()), expiry);
         self.versions.entry(key.clone()).or_default().push(self.changes.len());
@@ -131,13 +140,23 @@ impl Model {
         self.change(key, None);
     }
 
-    /// Writes a new version of a key. One that has expired is removed first.
-    fn store(&mut self, key: &Bytes, value: Bytes, lease: LeaseId, expires_at_ms: u64) -> Mutation {
-        let old = self.visible(key).map(|old| (old.create_revision, old.version));
-        if old.is_none() && self.at(key, self.revision).is_some() {
+    pub(super) fn remove_if_expired(&mut self, key: &Bytes) {
+        if self.visible(key).is_none() && self.at(key, self.revision).is_some() {
             self.remove(key);
         }
+    }
+
+    /// Writes a version of a key at the next revision. One that has expired is removed first.
+    fn store(&mut self, key: &Bytes, value: Bytes, lifetime: Lifetime) -> Mutation {
+        self.remove_if_expired(key);
         self.revision += 1;
+        self.write(key, value, lifetime)
+    }
+
+    /// Writes a version of a key at the current revision.
+    pub(super) fn write(&mut self, key: &Bytes, value: Bytes, lifetime: Lifetime) -> Mutation {
+        let Lifetime { lease, expires_at_ms } = lifetime;
+        let old = self.visible(key).map(|old| (old.create_revision, old.version));
         let revision = Revision(self.revision);
         let (create_revision, version) = old.map_or((revision, 1), |(at, count)| (at, count + 1));
         let name = key.clone();
@@ -145,6 +164,19 @@ impl Model {
             Entry { key: name, value, revision, create_revision, version, lease, expires_at_ms };
         self.change(key, Some(entry));
         Mutation { revision, create_revision, version, count: 1, ..Mutation::default() }
+    }
+
+    /// Returns the lifetime that `put` gives to its key.
+    pub(super) fn lifetime(&self, put: &Put) -> Lifetime {
+        match self.visible(&put.key) {
+            Some(&Entry { lease, expires_at_ms, .. }) if put.is_initial_ttl => {
+                Lifetime { lease, expires_at_ms }
+            }
+            _ => {
+                let expires_at_ms = if put.ttl_ms == 0 { 0 } else { self.clock_ms + put.ttl_ms };
+                Lifetime { lease: LeaseId(put.lease), expires_at_ms }
+            }
+        }
     }
 
     fn put(&mut self, put: &Put) -> Result<Outcome, Refusal> {
@@ -156,8 +188,7 @@ impl Model {
         if put.lease != 0 && lease.is_none_or(|lease| lease.expires_at_ms <= self.clock_ms) {
             return Err(Refusal::LeaseNotFound);
         }
-        let expires_at_ms = if put.ttl_ms == 0 { 0 } else { self.clock_ms + put.ttl_ms };
-        let stored = self.store(&put.key, put.value.clone(), LeaseId(put.lease), expires_at_ms);
+        let stored = self.store(&put.key, put.value.clone(), self.lifetime(put));
         let previous = current.filter(|_| put.return_previous);
         Ok(Outcome::Applied(Mutation { previous, ..stored }))
     }
@@ -183,9 +214,10 @@ impl Model {
         let base = base.ok_or(Refusal::NotANumber)?;
         let number = base.checked_add(increment.delta).ok_or(Refusal::Overflow)?;
         let ttl_ms = increment.ttl_ms;
-        let expires_at_ms = if ttl_ms == 0 { old.expires_at_ms } else { self.clock_ms + ttl_ms };
-        let stored =
-            self.store(&increment.key, number.to_string().into(), old.lease, expires_at_ms);
+        let keeps_expiry = ttl_ms == 0 || increment.is_initial_ttl && old.version > 0;
+        let expires_at_ms = if keeps_expiry { old.expires_at_ms } else { self.clock_ms + ttl_ms };
+        let lifetime = Lifetime { lease: old.lease, expires_at_ms };
+        let stored = self.store(&increment.key, number.to_string().into(), lifetime);
         Ok(Outcome::Applied(Mutation { number, ..stored }))
     }
 

@@ -1,11 +1,11 @@
 //! Each check accepts a correct ledger, and rejects the same ledger with one mistake.
 
 use holdfast_kv::command::{
-    Compact, Expire, Increment, LeaseGrant, LockAcquire, LockRelease, Put, SessionClose,
-    SessionOpen,
+    Compact, Compare, DeleteRange, Expire, Increment, LeaseGrant, LockAcquire, LockRelease, Put,
+    SessionClose, SessionOpen, Txn, TxnOperation,
 };
 use holdfast_kv::{LockOwnerStatus, Mutation, Operation, Refusal};
-use holdfast_model::{ClientId, Revision};
+use holdfast_model::{ClientId, KeysDigest, Revision};
 
 use super::*;
 
@@ -263,4 +263,38 @@ fn young_child_repeats_inherited_results_but_opens_no_inherited_session() {
     assert_eq!(model.execute(&increment().in_session(ClientId(1), 0, 1)), expired);
     model.clock_ms = 300_000;
     assert_ne!(model.execute(&open), expired);
+}
+
+#[test]
+fn model_applies_an_initial_ttl_only_to_a_key_that_it_creates() {
+    let mut model = Model::new(u64::MAX);
+    let increment = Increment { key: KEY, delta: 1, ttl_ms: 1_000, is_initial_ttl: true };
+    let put = Put { key: KEY, ttl_ms: 1_000, is_initial_ttl: true, ..Put::default() };
+    let mut expiry_after = |clock_ms, operation: Operation| {
+        model.clock_ms = clock_ms;
+        model.operate(&operation).unwrap();
+        model.visible(&KEY).unwrap().expires_at_ms
+    };
+    assert_eq!(expiry_after(0, increment.clone().into()), 1_000);
+    assert_eq!(expiry_after(500, increment.into()), 1_000);
+    assert_eq!(expiry_after(999, put.clone().into()), 1_000);
+    assert_eq!(expiry_after(1_000, put.into()), 2_000);
+}
+
+#[test]
+fn model_replaces_an_interval_in_one_revision_if_its_digest_matches() {
+    let mut model = Model::new(u64::MAX);
+    let put = |key: &'static str| Put { key: key.into(), ..Put::default() };
+    model.execute(&Command::batch([put("a"), put("b")].map(Operation::from)));
+    let mut replace = |digest| {
+        let delete = DeleteRange { start: "a".into(), end: "c".into(), ..<_>::default() };
+        let steps = [TxnOperation::DeleteRange(delete), TxnOperation::Put(put("b"))];
+        let compares = vec![Compare::of_interval("a".into(), "c".into(), digest)];
+        let success = steps.map(Into::into).to_vec();
+        model.transact(&Txn { compares, success, failure: Vec::new() });
+        (model.revision, ["a", "b"].map(|key| Some(model.visible(&key.into())?.version)))
+    };
+    let (a, b) = (KeysDigest::of(b"a", Revision(2)), KeysDigest::of(b"b", Revision(3)));
+    assert_eq!(replace(a), (3, [Some(1), Some(1)]));
+    assert_eq!(replace(a + b), (4, [None, Some(2)]));
 }

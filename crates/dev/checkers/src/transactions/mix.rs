@@ -6,8 +6,10 @@
 
 use holdfast_env::sim::Random;
 
-use super::{Condition, Lifetime, Step, Transaction};
+use super::{Condition, Lifetime, Row, Step, Transaction};
 
+/// The first cluster version with compares of intervals, and with leases on keys of any range.
+pub const INTERVALS_VERSION: u32 = 7;
 /// A limit for intervals that no table reaches.
 const ALL: u32 = 1_000;
 /// The value that makes an increment fail.
@@ -53,17 +55,22 @@ enum Mix {
     Cycles,
     /// Transactions that depend on a key which expires.
     Expiry(Lifetime),
+    /// Transactions that depend on all keys with a prefix, while such keys are created and deleted.
+    /// Every put has another value.
+    Phantoms,
 }
 
 impl Table {
-    /// Draws the keys and the mix of the table with this prefix.
-    pub fn draw(prefix: String, random: &mut Random) -> Self {
-        let mix = match random.below(10) {
+    /// Draws the keys and the mix of the table with this prefix, for a cluster of this version.
+    pub fn draw(prefix: String, cluster_version: u32, random: &mut Random) -> Self {
+        let mix = match random.below(if cluster_version < INTERVALS_VERSION { 10 } else { 15 }) {
             0 => Mix::Expiry(Lifetime::Ttl),
             1 => Mix::Expiry(Lifetime::Lease),
             2 | 3 => Mix::Rewrites,
             4 | 5 => Mix::Cycles,
-            _ => Mix::Broad,
+            6..10 => Mix::Broad,
+            10 => Mix::Expiry(Lifetime::RemoteLease),
+            _ => Mix::Phantoms,
         };
         let salt = random.below(1_000);
         let tag = format!("{prefix}{{{salt}}}");
@@ -102,12 +109,46 @@ impl Table {
         }
     }
 
+    /// Sometimes draws a prefix with a request that reads it, to be followed by
+    /// [`Self::depending_on`].
+    pub fn scan(&self, random: &mut Random) -> Option<(String, Method, Transaction)> {
+        if self.mix != Mix::Phantoms || random.chance(25) {
+            return None;
+        }
+        let prefix = self.prefix_of_keys(random);
+        let method = if random.chance(70) { Method::Snapshot } else { Method::Txn };
+        let read = Step::GetRange(prefix.clone(), format!("{prefix}~~"), ALL);
+        Some((prefix, method, Transaction::of([read])))
+    }
+
+    /// Draws a transaction that writes if the keys with `prefix` are still `rows`. It changes one
+    /// key, or replaces all with a prefix.
+    pub fn depending_on(&self, prefix: String, rows: Vec<Row>, random: &mut Random) -> Transaction {
+        let key = self.key(random);
+        let then = match random.below(10) {
+            0..2 => self.replacement(random),
+            2..8 if rows.iter().any(|row| row.key == key) => vec![Step::Delete(key.clone())],
+            _ => vec![unique_put(key.clone(), random)],
+        };
+        let otherwise = match random.below(10) {
+            0..2 => vec![Step::Get(self.key(random))],
+            2 => vec![self.change(self.key(random), random)],
+            _ => Vec::new(),
+        };
+        let home = random.chance(30).then(|| always(self.key(random)));
+        let compares = home.into_iter().chain([(prefix, Condition::Rows(rows))]).collect();
+        Transaction { compares, then, otherwise }
+    }
+
     /// Draws a request that may change keys.
     pub fn write(&self, random: &mut Random) -> (Method, Transaction) {
         match self.mix {
             Mix::Expiry(lifetime) => (Method::Txn, self.on_expiring(lifetime, random)),
             Mix::Cycles => (Method::Txn, self.crossing(random)),
-            _ if random.chance(30) => {
+            Mix::Phantoms if random.chance(20) => {
+                (Method::Txn, Transaction::of(self.replacement(random)))
+            }
+            _ if random.chance(if self.mix == Mix::Phantoms { 70 } else { 30 }) => {
                 (Method::Single, Transaction::of([self.change(self.key(random), random)]))
             }
             _ => (Method::Txn, self.transaction(random)),
@@ -116,6 +157,9 @@ impl Table {
 
     /// Draws a transaction that puts no key with a TTL or a lease.
     pub fn transaction(&self, random: &mut Random) -> Transaction {
+        if self.mix == Mix::Phantoms {
+            return self.depending_on(self.prefix_of_keys(random), Vec::new(), random);
+        }
         let compares = (0..random.below(3)).map(|_| (self.key(random), condition(random)));
         let compares: Vec<_> = compares.collect();
         let has_other = !compares.is_empty() && random.chance(70);
@@ -123,9 +167,14 @@ impl Table {
         Transaction { compares, then: self.branch(random), otherwise }
     }
 
-    /// Draws a transaction that would be refused if it ran again.
+    /// Draws a transaction that would have another outcome if it ran again.
     pub fn unrepeatable(&self, random: &mut Random) -> Transaction {
         let (home, key) = (self.key(random), self.key(random));
+        if self.mix == Mix::Phantoms {
+            // A second run would find its own key, and take the other branch.
+            let compares = vec![always(home), (key.clone(), Condition::Rows(Vec::new()))];
+            return Transaction { compares, ..Transaction::of([unique_put(key, random)]) };
+        }
         Transaction {
             compares: vec![always(home), (key.clone(), Condition::Value(TEXT.into()))],
             then: vec![Step::Increment(key.clone(), 1)],
@@ -155,6 +204,18 @@ impl Table {
         Transaction { compares, then: put(side), otherwise: put(1 - side) }
     }
 
+    /// Draws steps that delete a prefix, and then put some keys.
+    fn replacement(&self, random: &mut Random) -> Vec<Step> {
+        let prefix = self.prefix_of_keys(random);
+        let mut steps = vec![Step::DeleteRange(prefix.clone(), format!("{prefix}~~"))];
+        for key in &self.keys {
+            if random.chance(40) {
+                steps.push(unique_put(key.clone(), random));
+            }
+        }
+        steps
+    }
+
     /// Draws steps that write no key twice.
     fn branch(&self, random: &mut Random) -> Vec<Step> {
         let mut unwritten = self.keys.clone();
@@ -181,6 +242,7 @@ impl Table {
         let value = match random.below(20) {
             _ if self.mix == Mix::Rewrites => "0",
             0..4 => return Step::Delete(key),
+            _ if self.mix == Mix::Phantoms => return unique_put(key, random),
             4..11 => return Step::Increment(key, 1),
             11 => TEXT,
             12..16 => "0",
@@ -197,6 +259,11 @@ impl Table {
         }
     }
 
+    /// Draws the prefix of all keys, or less often that of the keys which share a `{tag}`.
+    fn prefix_of_keys(&self, random: &mut Random) -> String {
+        if random.chance(80) { self.prefix.clone() } else { self.tag.clone() }
+    }
+
     fn key(&self, random: &mut Random) -> String {
         self.keys[random.below(self.keys.len() as u64) as usize].clone()
     }
@@ -206,6 +273,10 @@ impl Table {
 /// transaction (its home).
 fn always(key: String) -> (String, Condition) {
     (key, Condition::VersionBelow(u32::MAX.into()))
+}
+
+fn unique_put(key: String, random: &mut Random) -> Step {
+    Step::Put(key, format!("{:x}", random.u64()), Lifetime::Unlimited)
 }
 
 fn condition(random: &mut Random) -> Condition {

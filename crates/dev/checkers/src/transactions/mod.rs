@@ -26,7 +26,7 @@ pub struct Transaction {
     pub otherwise: Vec<Step>,
 }
 
-/// A condition on a key.
+/// A condition on a key, or on the keys that start with it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// It exists, or does not.
@@ -35,6 +35,9 @@ pub enum Condition {
     Value(String),
     /// Its version, which is 0 for a missing key, is below this one.
     VersionBelow(u64),
+    /// The keys that start with it are exactly these rows, in the order of their keys. A key that
+    /// was created since they were read is a *phantom*.
+    Rows(Vec<Row>),
 }
 
 /// One step of a branch. Intervals exclude their end.
@@ -48,7 +51,7 @@ pub enum Step {
     Put(String, String, Lifetime),
     /// Deletes a key.
     Delete(String),
-    /// Deletes an interval.
+    /// Deletes an interval, except for the keys that later steps of the branch put.
     DeleteRange(String, String),
     /// Adds to the number under a key.
     Increment(String, i64),
@@ -63,6 +66,8 @@ pub enum Lifetime {
     Ttl,
     /// It is attached to a lease.
     Lease,
+    /// It is attached to a lease that may be in another range.
+    RemoteLease,
 }
 
 /// A key as a response showed it.

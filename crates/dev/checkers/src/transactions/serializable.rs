@@ -8,6 +8,10 @@
 //! Reads show versions and revisions, so a value that was written twice hides nothing. A key with a
 //! TTL or a lease may disappear once, at any place in the order. Other checkers judge the time.
 //!
+//! A compare of an interval must see exactly the keys that exist at its place in the order, which
+//! rules out phantoms. The values of these keys must be unique, because they identify a write whose
+//! revision is unknown.
+//!
 //! Source: Herlihy and Wing, "Linearizability" (1990), sections 3.1 and 3.3.
 
 use std::collections::BTreeMap;
@@ -54,7 +58,9 @@ fn search(history: &[Operation], now: u64) -> Found {
         let back = (has_response(operation) && back <= now).then_some(back);
         spans.push(Span { call, back, operation: Event::Run(index) });
         for step in transaction.steps() {
-            if let Step::Put(key, _, Lifetime::Ttl | Lifetime::Lease) = step {
+            if let Step::Put(key, _, lifetime) = step
+                && *lifetime != Lifetime::Unlimited
+            {
                 spans.push(Span { call, back: None, operation: Event::Expire(index, key) });
             }
         }
@@ -130,7 +136,7 @@ impl<'h> Store<'h> {
     fn run(&self, before: &Cells<'h>, index: usize) -> Option<Cells<'h>> {
         let Operation { transaction, outcome, back, .. } = &self.history[index];
         let outcome = Some(outcome).filter(|_| *back <= self.now);
-        let holds = transaction.compares.iter().all(|(key, is)| meets(before.get(&**key), is));
+        let holds = transaction.compares.iter().all(|(key, is)| meets(before, key, is));
         let steps = transaction.branch(holds);
         let results = match outcome {
             Some(Outcome::Done(held, all)) if (*held, all.len()) == (holds, steps.len()) => {
@@ -140,8 +146,9 @@ impl<'h> Store<'h> {
             _ => &[],
         };
         let mut cells = before.clone();
-        let mut steps = steps.iter().enumerate();
-        let end = steps.try_for_each(|(at, step)| apply(&mut cells, index, step, results.get(at)));
+        let end = steps.iter().enumerate().try_for_each(|(at, step)| {
+            apply(&mut cells, index, step, &steps[at + 1..], results.get(at))
+        });
         match outcome {
             Some(Outcome::NotANumber) => (end == Err(Stop::NotANumber)).then(|| before.clone()),
             _ => end.ok().map(|()| cells),
@@ -149,19 +156,26 @@ impl<'h> Store<'h> {
     }
 }
 
-fn meets(cell: Option<&Cell>, condition: &Condition) -> bool {
+fn meets(cells: &Cells<'_>, key: &str, condition: &Condition) -> bool {
+    let cell = cells.get(key);
     match condition {
         Condition::Exists(exists) => cell.is_some() == *exists,
         Condition::Value(value) => cell.is_some_and(|cell| cell.value == *value),
         Condition::VersionBelow(bound) => cell.map_or(0, |cell| cell.version) < *bound,
+        Condition::Rows(rows) => {
+            let found = cells.iter().filter(|(name, _)| name.starts_with(key));
+            found.clone().count() == rows.len() && rows.iter().zip(found).all(is_equal)
+        }
     }
 }
 
-/// Runs a step of the operation `index`, and compares it with its result if that is known.
+/// Runs a step of the operation `index`, and compares it with its result if that is known. The
+/// steps `later` follow it.
 fn apply<'h>(
     cells: &mut Cells<'h>,
     index: usize,
     step: &'h Step,
+    later: &[Step],
     result: Option<&StepResult>,
 ) -> Result<(), Stop> {
     let revision = match result {
@@ -186,7 +200,9 @@ fn apply<'h>(
         Step::Delete(key) => is(StepResult::Deleted(cells.remove(&**key).is_some().into())),
         Step::DeleteRange(start, end) => {
             let before = cells.len();
-            cells.retain(|key, _| !(&**start..&**end).contains(key));
+            let is_put =
+                |key| later.iter().any(|it| matches!(it, Step::Put(put, ..) if put == key));
+            cells.retain(|key, _| !(&**start..&**end).contains(key) || is_put(*key));
             is(StepResult::Deleted((before - cells.len()) as u64))
         }
     };
@@ -216,9 +232,10 @@ fn shows<'c, 'h: 'c>(
 ) -> bool {
     let Some(StepResult::Rows(rows, more)) = result else { return false };
     let (count, limit) = (cells.clone().count(), limit as usize);
-    let is_equal = |(row, (key, cell)): (&Row, (&&str, &Cell))| {
-        (&*row.key, &row.value, row.version) == (*key, &cell.value, cell.version)
-            && cell.revision.is_none_or(|revision| revision == row.revision)
-    };
     (rows.len(), *more) == (count.min(limit), count > limit) && rows.iter().zip(cells).all(is_equal)
+}
+
+fn is_equal((row, (key, cell)): (&Row, (&&str, &Cell))) -> bool {
+    (&*row.key, &row.value, row.version) == (*key, &cell.value, cell.version)
+        && cell.revision.is_none_or(|revision| revision == row.revision)
 }

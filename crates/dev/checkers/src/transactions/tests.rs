@@ -145,3 +145,56 @@ fn transaction_cannot_depend_on_a_key_that_has_expired() {
     assert!(!is_accepted(&history(Lifetime::Ttl, 0)));
     assert!(!is_accepted(&history(Lifetime::Unlimited, 1)));
 }
+
+/// Returns a transaction that puts `key` if the keys with the prefix `p` are `rows`.
+fn put_if_rows(rows: impl IntoIterator<Item = Row>, key: &str) -> Transaction {
+    let compares = vec![("p".into(), Condition::Rows(rows.into_iter().collect()))];
+    Transaction { compares, ..Transaction::of([put(key)]) }
+}
+
+#[test]
+fn only_one_of_two_inserts_into_an_empty_prefix_succeeds() {
+    let first = || at((0, 9), put_if_rows([], "pa"), done([Written(1)]));
+    let history = |outcome| [first(), at((0, 9), put_if_rows([], "pb"), outcome)];
+    assert!(is_accepted(&history(Outcome::Done(false, Vec::new()))));
+    assert!(!is_accepted(&history(done([Written(1)]))));
+}
+
+#[test]
+fn phantom_between_a_compare_and_its_write_is_rejected() {
+    let history = |a| {
+        let phantom = at((2, 3), Transaction::of([put("pb")]), done([Written(1)]));
+        [at((0, 9), put_if_rows([], "a"), done([Written(1)])), phantom, read(4, &[("a", a)])]
+    };
+    assert!(is_accepted(&history(1)) && !is_accepted(&history(0)));
+}
+
+#[test]
+fn compare_of_a_prefix_fails_exactly_if_one_of_its_keys_has_changed() {
+    let accepts = |change, result, holds| {
+        let outcome = if holds { done([Written(1)]) } else { Outcome::Done(false, Vec::new()) };
+        is_accepted(&[
+            at((0, 1), Transaction::of([put("pa")]), done([Written(1)])),
+            at((2, 3), Transaction::of([change]), done([result])),
+            at((4, 5), put_if_rows(row("pa", 1), "z"), outcome),
+        ])
+    };
+    let delete = Step::Delete("pa".into());
+    let changes = [(put("pa"), Written(2)), (put("pb"), Written(2)), (delete, Deleted(1))];
+    for (change, result) in changes {
+        assert!(accepts(change.clone(), result.clone(), false) && !accepts(change, result, true));
+    }
+    assert!(accepts(put("q"), Written(2), true) && !accepts(put("q"), Written(2), false));
+}
+
+#[test]
+fn replacement_is_atomic_and_does_not_delete_the_keys_that_it_puts() {
+    let history = |deleted, a, b| {
+        let replace = Transaction::of([Step::DeleteRange("a".into(), "c".into()), put("b")]);
+        let replace = at((2, 9), replace, done([Deleted(deleted), Written(2)]));
+        [both((0, 1), written(1)), replace, read(4, &[("a", a), ("b", b)])]
+    };
+    assert!(is_accepted(&history(1, 1, 1)) && is_accepted(&history(1, 0, 2)));
+    assert!(!is_accepted(&history(2, 0, 2)));
+    assert!(!is_accepted(&history(1, 0, 0)) && !is_accepted(&history(1, 1, 2)));
+}

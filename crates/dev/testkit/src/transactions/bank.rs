@@ -26,14 +26,12 @@ fn account(number: u64) -> String {
 }
 
 impl Transactions {
-    /// Opens the accounts. Must be called before any process runs, and before the first backup.
-    pub async fn open(&self, client: &Client) {
+    /// Opens the accounts.
+    pub(super) async fn open_bank(&self, client: &Client) -> Result<(), String> {
         let deposits = (0..ACCOUNTS).map(|number| Operation::increment(account(number), BALANCE));
         let txn = client.txn().when(Compare::missing(account(0)));
         let txn = deposits.fold(txn, |txn, deposit| txn.then(deposit));
-        if let Err(why) = patiently("opening the bank", async || txn.clone().send().await).await {
-            self.report(why);
-        }
+        patiently("opening the bank", async || txn.clone().send().await).await.map(drop)
     }
 
     /// Transfers an amount, by increments or by a transaction that reads the balances first.

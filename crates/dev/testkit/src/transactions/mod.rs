@@ -3,7 +3,8 @@
 //! They share a keyspace with the [other workloads](crate::workload), and so meet the same splits,
 //! moves and backups. The writers and readers work on one [table](Table), a small set of keys, at a
 //! time. They move on to the next before its history has too many unknown outcomes for the checker.
-//! Other clients transfer money in a bank. The cluster is *calm* while it has no faults.
+//! Other clients transfer money in a bank, or attach keys to leases of other ranges. The cluster is
+//! *calm* while it has no faults.
 //!
 //! Owns: the logical clients (processes), their history, and the checks that a client can make by
 //! itself.
@@ -13,6 +14,7 @@
 //! * A request that begins while the cluster is calm must succeed.
 
 mod bank;
+mod leases;
 mod retries;
 mod sdk;
 
@@ -20,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use holdfast_checkers::transactions::mix::{Method, Table};
+use holdfast_checkers::transactions::mix::{INTERVALS_VERSION, Method, Table};
 use holdfast_checkers::transactions::{
     Operation, Outcome, Row, StepResult, Transaction, serializable,
 };
@@ -31,6 +33,7 @@ use parking_lot::Mutex;
 
 use crate::history::Recorder;
 use crate::restores::patiently;
+use leases::Leases;
 
 /// The prefix of every key. No other client may use it.
 pub(crate) const PREFIX: &str = "x/";
@@ -56,6 +59,10 @@ pub struct Plan {
     pub pause_max: Duration,
     /// Whether reads may rely on clocks.
     pub trusts_clocks: bool,
+    /// Whether a clock may stop or jump, so that a lease may expire at any time.
+    pub has_erratic_clocks: bool,
+    /// The cluster version, which decides whether prefixes are compared and leases cross ranges.
+    pub cluster_version: u32,
 }
 
 /// The workload. Clones share its state.
@@ -73,6 +80,7 @@ struct State {
     tables: Vec<(Table, Vec<Operation>)>,
     /// The number of views of the bank that were checked.
     totals: usize,
+    leases: Leases,
     /// The first violation that a client noticed by itself.
     violation: Option<String>,
     is_calm: bool,
@@ -85,6 +93,7 @@ enum Role {
     Reader,
     Teller,
     Watcher,
+    LeaseHolder,
 }
 
 impl Transactions {
@@ -95,10 +104,21 @@ impl Transactions {
         Self { plan, recorder: recorder.clone(), state: Arc::default() }
     }
 
+    /// Writes the initial keys. Must be called before any process runs, and before any backup.
+    pub async fn open(&self, client: &Client) {
+        let anchored = if self.has_leases() { self.put_anchors(client).await } else { Ok(()) };
+        if let Err(why) = anchored.and(self.open_bank(client).await) {
+            self.report(why);
+        }
+    }
+
     /// Runs all processes until [`Self::stop`], spread over `clients`.
     pub async fn run(&self, clients: &[Client]) {
-        use Role::{Reader, Teller, Watcher, Writer};
-        let roles = [Writer, Writer, Writer, Reader, Reader, Teller, Watcher];
+        use Role::{LeaseHolder, Reader, Teller, Watcher, Writer};
+        let mut roles = vec![Writer, Writer, Writer, Reader, Reader, Teller, Watcher];
+        if self.has_leases() {
+            roles.extend([LeaseHolder; 2]);
+        }
         let mut seeds = Random::new(self.plan.seed ^ self.state.lock().tables.len() as u64);
         let processes = roles.into_iter().zip(clients.iter().cycle());
         join_all(processes.map(|(role, client)| self.work(role, client, seeds.u64()))).await;
@@ -115,8 +135,14 @@ impl Transactions {
         self.state.lock().is_over = true;
     }
 
-    /// Reads all keys, so that the checker notices lost writes.
+    /// Reads all keys of a healthy cluster, so that the checkers notice lost writes, and keys that
+    /// have outlived their leases.
     pub async fn conclude(&self, client: &Client) {
+        if self.has_leases()
+            && let Err(why) = self.conclude_leases(client).await
+        {
+            self.report(why);
+        }
         let call = self.recorder.now();
         let scan = async || client.scan(PREFIX).snapshot().collect().await;
         match patiently("the last snapshot", scan).await {
@@ -129,25 +155,36 @@ impl Transactions {
     ///
     /// # Errors
     /// The first violation, or the lack of evidence.
-    pub fn judge(&self) -> Result<[(&'static str, usize); 2], String> {
+    pub fn judge(&self) -> Result<Vec<(&'static str, usize)>, String> {
         let state = self.state.lock();
         if let Some(violation) = &state.violation {
             return Err(format!("transactions: {violation}"));
         }
         let verdicts = state.tables.iter().map(|(_, history)| serializable::judge(history));
-        match verdicts.sum::<Result<usize, _>>() {
-            Err(finding) => Err(format!("serializable: {finding}")),
-            Ok(0) => Err("no evidence: no transaction has a response".into()),
-            Ok(facts) => Ok([("serializable", facts), ("totals", state.totals)]),
+        let mut facts = match verdicts.sum::<Result<usize, _>>() {
+            Err(finding) => return Err(format!("serializable: {finding}")),
+            Ok(0) => return Err("no evidence: no transaction has a response".into()),
+            Ok(facts) => vec![("serializable", facts), ("totals", state.totals)],
+        };
+        if self.has_leases() {
+            let verdict = state.leases.judge(self.plan.has_erratic_clocks);
+            facts.push(("leases", verdict.map_err(|finding| format!("leases: {finding}"))?));
         }
+        Ok(facts)
     }
 
-    /// Returns the history of the first table that the checker rejects, one operation per line.
+    /// Returns the first history that each checker rejects, one operation per line.
     pub fn rejected(&self) -> Vec<String> {
         let state = self.state.lock();
         let mut histories = state.tables.iter().map(|(_, history)| history);
         let rejected = histories.find(|history| serializable::judge(history).is_err());
-        rejected.into_iter().flatten().map(|operation| format!("{operation:?}")).collect()
+        let of_table = rejected.into_iter().flatten().map(|operation| format!("{operation:?}"));
+        let of_leases = state.leases.rejected(self.plan.has_erratic_clocks).iter();
+        of_table.chain(of_leases.map(|operation| format!("{operation:?}"))).collect()
+    }
+
+    fn has_leases(&self) -> bool {
+        self.plan.cluster_version >= INTERVALS_VERSION
     }
 
     /// Adds a snapshot scan of all keys to the history.
@@ -176,6 +213,7 @@ impl Transactions {
                 Role::Reader => self.read(client, random).await,
                 Role::Teller => self.use_bank(client, random).await,
                 Role::Watcher => self.watch_bank(client).await,
+                Role::LeaseHolder => self.use_leases(client, random).await,
             };
             let Err(error) = result else { continue };
             let is_wrong = match error {
@@ -208,8 +246,15 @@ impl Transactions {
     }
 
     async fn write(&self, client: &Client, random: &mut Random) -> Result<(), Error> {
-        let (table, (method, transaction)) = self.draw(|table| table.write(random));
-        let outcome = self.send(client, table, method, &transaction).await?;
+        let (number, table) = self.draw(Table::clone);
+        let (method, transaction) = match table.scan(random) {
+            None => table.write(random),
+            Some((prefix, method, scan)) => {
+                let scanned = self.send(client, number, method, &scan).await?;
+                (Method::Txn, table.depending_on(prefix, rows_of(scanned), random))
+            }
+        };
+        let outcome = self.send(client, number, method, &transaction).await?;
         if let Outcome::Done(holds, results) = outcome
             && let Some(StepResult::Written(revision) | StepResult::Sum(_, revision)) =
                 results.last()
@@ -256,7 +301,8 @@ impl Transactions {
         };
         if tables.last().is_none_or(is_full) {
             let random = &mut Random::new(self.plan.seed.rotate_left(32) ^ tables.len() as u64);
-            tables.push((Table::draw(format!("{PREFIX}{}/", tables.len()), random), Vec::new()));
+            let prefix = format!("{PREFIX}{}/", tables.len());
+            tables.push((Table::draw(prefix, self.plan.cluster_version, random), Vec::new()));
         }
         let number = tables.len() - 1;
         (number, request(&tables[number].0))
@@ -285,4 +331,10 @@ impl Transactions {
         let operation = Operation { call, back: self.recorder.now(), transaction, outcome };
         self.state.lock().tables[table].1.push(operation);
     }
+}
+
+/// Returns the keys that the last step of a transaction has read.
+fn rows_of(outcome: Outcome) -> Vec<Row> {
+    let Outcome::Done(_, mut results) = outcome else { return Vec::new() };
+    if let Some(StepResult::Rows(rows, _)) = results.pop() { rows } else { Vec::new() }
 }

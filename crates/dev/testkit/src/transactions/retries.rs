@@ -8,9 +8,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_checkers::transactions::{Condition, Outcome, Step, Transaction};
+use holdfast_checkers::transactions::{Condition, Outcome, Row, Step, Transaction};
 use holdfast_client::{Entry, TxnResult};
 use holdfast_env::sim::Random;
+use holdfast_model::{KeysDigest, Revision, prefix_end};
 use holdfast_runtime::{sleep, timeout};
 use holdfast_wire::v1::compare::{Operator, Target};
 use holdfast_wire::v1::kv_client::KvClient;
@@ -69,7 +70,9 @@ impl Transactions {
         ends_at_home: bool,
     ) -> Option<Outcome> {
         let written = transaction.steps().rfind(|step| !step.is_read())?.key()?;
-        let compared = transaction.compares.first().map(|(key, _)| key.as_str());
+        let mut compares = transaction.compares.iter();
+        let compared = compares.find(|(_, condition)| !matches!(condition, Condition::Rows(_)));
+        let compared = compared.map(|(key, _)| key.as_str());
         let home = compared.or_else(|| transaction.steps().find_map(Step::key))?;
         if ends_at_home {
             session.close(home).await?;
@@ -158,6 +161,12 @@ fn compare((key, condition): (String, Condition)) -> v1::Compare {
         Condition::Exists(false) => (Operator::Equal, Target::Version(0)),
         Condition::Value(value) => (Operator::Equal, Target::Value(value.into())),
         Condition::VersionBelow(bound) => (Operator::Less, Target::Version(bound)),
+        Condition::Rows(rows) => {
+            let of_row = |row: &Row| KeysDigest::of(row.key.as_bytes(), Revision(row.revision));
+            let KeysDigest { count, sum } = rows.iter().map(of_row).sum();
+            let (end, digest) = (prefix_end(key.as_bytes()).into(), v1::KeysDigest { count, sum });
+            (Operator::Equal, Target::Interval(v1::CompareInterval { end, digest: Some(digest) }))
+        }
     };
     v1::Compare { key: key.into(), operator: operator.into(), target: Some(target) }
 }
@@ -182,7 +191,7 @@ fn operation(step: Step) -> v1::TxnOperation {
 }
 
 fn outcome(transaction: &Transaction, response: v1::TxnResponse) -> Outcome {
-    let result = |v1::TxnResult { entries, count, value, more, revision }| {
+    let result = |v1::TxnResult { entries, count, value, more, revision, .. }| {
         let entries = entries.into_iter().map(Entry::from).collect();
         (TxnResult { entries, count, value, more }, revision)
     };

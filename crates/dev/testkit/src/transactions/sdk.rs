@@ -6,6 +6,7 @@ use holdfast_checkers::transactions::{
     Condition, Lifetime, Outcome, Row, Step, StepResult, Transaction,
 };
 use holdfast_client::{Client, Compare, Entry, Error, Operation, ReadLevel, Relation, TxnResult};
+use holdfast_model::Revision;
 use holdfast_model::limits::TTL_MIN;
 
 /// Sends `transaction` by `method`, and returns its response.
@@ -54,6 +55,14 @@ async fn send_txn(client: &Client, transaction: &Transaction) -> Result<Outcome,
             Condition::Exists(false) => Compare::missing(key),
             Condition::Value(value) => Compare::value(key, Relation::Equal, value),
             Condition::VersionBelow(bound) => Compare::version(key, Relation::Less, bound),
+            Condition::Rows(rows) => {
+                let entry = |Row { key, revision, .. }| Entry {
+                    key: key.into(),
+                    revision: Revision(revision),
+                    ..Entry::default()
+                };
+                Compare::prefix_unchanged(key, &Vec::from_iter(rows.into_iter().map(entry)))
+            }
         });
     }
     for step in &transaction.then {
@@ -75,8 +84,11 @@ async fn operation(client: &Client, step: Step) -> Result<Operation, Error> {
         Step::GetRange(start, end, limit) => Operation::get_interval(start, end, limit),
         Step::Put(key, value, Lifetime::Unlimited) => Operation::put(key, value),
         Step::Put(key, value, Lifetime::Ttl) => Operation::put(key, value).ttl(TTL_MIN),
-        Step::Put(key, value, Lifetime::Lease) => {
-            let lease = client.grant_lease(key.clone(), TTL_MIN).await;
+        Step::Put(key, value, lifetime @ (Lifetime::Lease | Lifetime::RemoteLease)) => {
+            // Without its `{tag}`, a key has another position.
+            let place =
+                if lifetime == Lifetime::Lease { key.clone() } else { key.replace('{', "") };
+            let lease = client.grant_lease(place, TTL_MIN).await;
             // Whatever became of the lease, the transaction was not sent.
             let lease = lease.map_err(|error| Error::Unavailable(error.to_string()))?;
             Operation::put(key, value).lease(lease.id())

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use holdfast_env::marks;
 use holdfast_testkit::sim::{FaultKind, Options, run_leases, run_with};
 
-use crate::runs::{assert_good, test_seeds};
+use crate::runs::{assert_good, passed, test_seeds};
 
 /// Maximum number of runs to reach a rare state. The rarest occurs in one run of three.
 const REACH_RUNS_MAX: usize = 20;
@@ -43,6 +44,32 @@ fn run_transactions(seed: u64) {
     let report = run_with(seed, Options::transacting(seed));
     assert_good(&report);
     assert!(report.commits > 0, "no transaction had several ranges");
+}
+
+/// `TRANSACTION_SEEDS=FIRST..LAST` runs other seeds than the usual few.
+#[test]
+#[allow(clippy::disallowed_methods)] // Only the choice of seeds depends on the environment.
+fn undirected_seeds_have_no_phantom_and_sweep_their_leases() {
+    let seeds = std::env::var("TRANSACTION_SEEDS").unwrap_or("1..4".into());
+    let (first, last) = seeds.split_once("..").expect("the seeds are FIRST..LAST");
+    let mut sweeps = 0;
+    for seed in first.parse().expect("a seed is a number")..=last.parse().expect("a number") {
+        let report = run_with(seed, Options::transacting(seed));
+        assert_good(&report);
+        sweeps += passed(&report, marks::LEASE_SWEPT);
+    }
+    assert!(sweeps > 0, "no lease had a key in another range");
+}
+
+test_seeds! {
+    logs_with_intervals_and_initial_ttls_replay_in_the_model, run_replayed:
+    seed_14 seed_28
+}
+
+fn run_replayed(seed: u64) {
+    let options = Options::swarm(seed);
+    assert!(options.is_audited, "no log is replayed");
+    assert_good(&run_with(seed, options));
 }
 
 test_seeds! {

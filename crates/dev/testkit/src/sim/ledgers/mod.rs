@@ -48,6 +48,9 @@ const CREATE_PAUSE: Duration = Duration::from_millis(200);
 /// A wall clock that is further than this from true time counts as wrong: half the greatest offset
 /// between clocks that agree.
 const WALL_ERROR_MAX: Duration = Duration::from_millis(250);
+/// One in this many seeds has transactions on intervals, and initial TTLs. No seed that a test
+/// replays for its schedule is among them.
+const INTERVALS_EVERY: u64 = 7;
 /// Clock drift in thousandths, in runs that have it.
 const DRIFT_PERMILLE: u32 = 100;
 
@@ -100,6 +103,8 @@ impl Ledgers {
                 RANGES => Mix::expiring(&mut random, options.is_enduring),
                 _ => Mix::draw(&mut random, number == 0, options.is_enduring),
             };
+            let has_intervals = number + 1 < RANGES && seed.is_multiple_of(INTERVALS_EVERY);
+            let mix = if has_intervals { mix.with_intervals() } else { mix };
             let may_split = number == 0 && options.splits.is_some_and(Splitting::is_random);
             let mix = if may_split { mix.in_upper_half() } else { mix };
             let ledger = Ledger { history: mix.history, ..Ledger::default() };

@@ -15,12 +15,15 @@ use std::time::Duration;
 use futures_util::future::{join, join3};
 use holdfast_client::Client;
 use holdfast_env::sim::Random;
+use holdfast_node::versions::NEWEST;
 use holdfast_runtime::{net, sleep};
 use holdfast_wire::v1::CutRequest;
 use tonic::transport::{Channel, Endpoint};
 
 use super::cluster::{Cluster, Violation};
-use super::faults::FaultKind::{ClientCut, Hold, IsolateLeader, KillLeader, TransferStorm};
+use super::faults::FaultKind::{
+    ClientCut, Hold, IsolateLeader, KillLeader, TransferStorm, WallSkew,
+};
 use super::load::KEYSPACE;
 use super::lost_majority::MajorityLoss;
 use super::options::Options;
@@ -129,8 +132,14 @@ impl Transacting {
     ) -> Result<Self, Violation> {
         let is_long = options.is_enduring || !options.has_storm();
         let pause_max = if is_long { LONG_PAUSE_MAX } else { PAUSE_MAX };
-        let plan =
-            Plan { seed: seed ^ 0x7a_b1e5, pause_max, trusts_clocks: options.trusts_clocks() };
+        let trusts_clocks = options.trusts_clocks();
+        let plan = Plan {
+            seed: seed ^ 0x7a_b1e5,
+            pause_max,
+            trusts_clocks,
+            has_erratic_clocks: !trusts_clocks || options.faults.contains(&WallSkew),
+            cluster_version: NEWEST,
+        };
         let this = Self { workload: Transactions::new(plan, recorder), is_done: Rc::default() };
         this.workload.resume(true);
         this.spawn(cluster, "t1", async |workload, clients, nodes| {

@@ -17,8 +17,17 @@ const CRITICAL_PERCENT: u8 = 30;
 /// The limits of a stall in milliseconds. The last one exceeds an election and the wait for a vote.
 const LIMITS_MS: [u64; 8] = [50, 50, 150, 150, 150, 500, 500, 2_500];
 /// Substrings by which the names of the points of transactions are recognized.
-const WORDS: [&str; 8] =
-    ["transaction", "coordinator", "home", "a prepare", "a vote", "a finish", "claim", "drained"];
+const WORDS: [&str; 9] = [
+    "transaction",
+    "coordinator",
+    "home",
+    "a prepare",
+    "a vote",
+    "a finish",
+    "claim",
+    "drained",
+    "a lease",
+];
 
 /// The stalls of one run.
 pub(in crate::sim) struct Stalls {

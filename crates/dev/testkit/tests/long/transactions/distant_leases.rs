@@ -1,9 +1,9 @@
-//! The error for a key that has another `{tag}` than its lease.
+//! The error for a key that has another `{tag}` than its lease, at cluster version 6.
 
 use holdfast_client::{Client, Error, LeaseId, Operation};
 
 use super::requests::{A, B, C, Key};
-use super::scene::{PATIENCE, play_apart};
+use super::scene::{PATIENCE, play_at};
 
 /// Returns the errors of a put, of a batch item, and of transactions of one and of two ranges.
 async fn errors(client: &Client, key: Key, lease: LeaseId) -> [String; 4] {
@@ -22,7 +22,7 @@ async fn errors(client: &Client, key: Key, lease: LeaseId) -> [String; 4] {
 
 #[test]
 fn error_names_the_tag_only_while_the_lease_is_alive() {
-    play_apart(A, |scene| {
+    play_at(6, |scene| {
         scene.ask(async |client| {
             let lease = client.grant_lease(A, PATIENCE).await.unwrap();
             let id = lease.id();
