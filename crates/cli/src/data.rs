@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use holdfast_client::{
-    Client, Delete, Entry, Guard, Increment, Put, PutAnswer, ReadLevel, Staleness,
+    Client, Delete, Entry, Guard, Increment, IncrementAnswer, Put, PutAnswer, ReadLevel, Staleness,
 };
 use holdfast_model::limits::VALUE_BYTES_MAX;
 use holdfast_model::{RangeId, Revision, millis, position};
@@ -126,10 +126,23 @@ fn describe_current(current: Option<&Entry>) -> String {
 /// Those of the SDK.
 pub async fn run(cli: &Cli, client: &Client, guard: Option<&Guard>) -> Result<Exit> {
     match &cli.command {
-        Command::Put { key, value, ttl, keep_expiry, if_absent, if_revision, if_value, .. } => {
+        Command::Put {
+            key,
+            value,
+            ttl,
+            initial_ttl,
+            keep_expiry,
+            if_absent,
+            if_revision,
+            if_value,
+            ..
+        } => {
             let mut put = client.put(key.clone(), value_of(value)?);
             if let Some(ttl) = ttl {
                 put = put.ttl(*ttl);
+            }
+            if let Some(ttl) = initial_ttl {
+                put = put.initial_ttl(*ttl);
             }
             if *if_absent {
                 put = put.if_absent();
@@ -164,17 +177,10 @@ pub async fn run(cli: &Cli, client: &Client, guard: Option<&Guard>) -> Result<Ex
                 }
             }
         }
-        Command::Incr { key, by, .. } => {
+        Command::Incr { key, by, initial_ttl, .. } => {
             let increment = client.increment(key.clone(), *by);
-            let response = guard.into_iter().fold(increment, Increment::guard).await?;
-            match cli.output {
-                Output::Json => output::line(
-                    &json!({"value": response.value, "revision": response.revision.0}).to_string(),
-                )?,
-                Output::Raw => output::emit(response.value.to_string().as_bytes())?,
-                Output::Table => output::line(&response.value.to_string())?,
-            }
-            Ok(Exit::Done)
+            let increment = initial_ttl.iter().copied().fold(increment, Increment::initial_ttl);
+            incremented(cli, &guard.into_iter().fold(increment, Increment::guard).await?)
         }
         _ => Ok(Exit::Usage),
     }
@@ -229,6 +235,17 @@ fn written(cli: &Cli, response: &PutAnswer) -> Result<Exit> {
         )?,
         Output::Raw => {}
         Output::Table => output::line(&format!("revision {}", response.revision.0))?,
+    }
+    Ok(Exit::Done)
+}
+
+fn incremented(cli: &Cli, response: &IncrementAnswer) -> Result<Exit> {
+    match cli.output {
+        Output::Json => output::line(
+            &json!({"value": response.value, "revision": response.revision.0}).to_string(),
+        )?,
+        Output::Raw => output::emit(response.value.to_string().as_bytes())?,
+        Output::Table => output::line(&response.value.to_string())?,
     }
     Ok(Exit::Done)
 }

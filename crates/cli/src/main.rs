@@ -166,11 +166,12 @@ fn normalize(cli: &mut Cli, matches: &ArgMatches) -> Result<()> {
     if matches!(&cli.command, Command::Inspect(arguments) if arguments.json) {
         cli.output = Output::Json;
     }
-    if let Command::Decr { key, by, guard } = &cli.command {
+    if let Command::Decr { key, by, initial_ttl, guard } = &cli.command {
         let by = by
             .checked_neg()
             .ok_or_else(|| refused(format!("cannot subtract {by}: the amount is out of range")))?;
-        cli.command = Command::Incr { key: key.clone(), by, guard: *guard };
+        cli.command =
+            Command::Incr { key: key.clone(), by, initial_ttl: *initial_ttl, guard: *guard };
     }
     Ok(())
 }

@@ -3,6 +3,7 @@
 //! ```text
 //! if balance/a = 10          one compare a line; all must hold
 //! if balance/b exists
+//! if-prefix holds/ empty
 //! then
 //! put balance/a 5
 //! incr balance/b 5
@@ -10,30 +11,27 @@
 //! get balance/a
 //! ```
 
-use holdfast_client::Operation;
-
-/// A condition of a compare.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Test {
-    /// The value equals this string (`true`), or differs from it (`false`).
-    Value(bool, String),
-    /// The key exists, or does not.
-    Exists(bool),
-    /// The last change of the key has this revision.
-    Revision(u64),
-    /// The key has this version.
-    Version(u64),
-}
+use holdfast_client::{Compare, Digest, Error, Operation, Relation, Revision};
+use holdfast_model::parse_duration;
 
 /// A parsed script.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Script {
     /// The compares; all must hold for `success` to run.
-    pub compares: Vec<(String, Test)>,
+    pub compares: Vec<Compare>,
     /// The operations that run if all compares hold.
-    pub success: Vec<Operation>,
+    pub success: Vec<Step>,
     /// The operations that run otherwise.
-    pub failure: Vec<Operation>,
+    pub failure: Vec<Step>,
+}
+
+/// An operation of a script.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Step {
+    /// The operation to send.
+    pub operation: Operation,
+    /// The prefix that it reads, if it is a `get-prefix`.
+    pub read_prefix: Option<String>,
 }
 
 /// The section of a script to which the next line belongs.
@@ -63,10 +61,13 @@ pub fn parse(text: &str) -> Result<Script, String> {
             ["then"] if section == Section::If => section = Section::Then,
             ["else"] if section != Section::Else => section = Section::Else,
             ["if", key, rest @ ..] if section == Section::If => {
-                script.compares.push(((*key).to_owned(), test(rest).map_err(fail)?));
+                script.compares.push(key_compare(key, rest).map_err(fail)?);
             }
-            operation => {
-                let step = step(operation).map_err(fail)?;
+            ["if-prefix", rest @ ..] if section == Section::If => {
+                script.compares.push(prefix_compare(rest).map_err(fail)?);
+            }
+            words => {
+                let step = step(words).map_err(fail)?;
                 if section == Section::Else {
                     script.failure.push(step);
                 } else {
@@ -83,14 +84,15 @@ fn number<T: std::str::FromStr>(text: &str) -> Result<T, String> {
     text.parse().map_err(|_| format!("{text:?} is not a number"))
 }
 
-fn test(words: &[&str]) -> Result<Test, String> {
-    match words {
-        ["exists"] => Ok(Test::Exists(true)),
-        ["missing"] => Ok(Test::Exists(false)),
-        ["=", value] => Ok(Test::Value(true, (*value).to_owned())),
-        ["!=", value] => Ok(Test::Value(false, (*value).to_owned())),
-        ["revision", "=", n] => Ok(Test::Revision(number(n)?)),
-        ["version", "=", n] => Ok(Test::Version(number(n)?)),
+fn key_compare(key: &str, words: &[&str]) -> Result<Compare, String> {
+    let key = key.to_owned();
+    match *words {
+        ["exists"] => Ok(Compare::exists(key)),
+        ["missing"] => Ok(Compare::missing(key)),
+        ["=", value] => Ok(Compare::value(key, Relation::Equal, value.to_owned())),
+        ["!=", value] => Ok(Compare::value(key, Relation::NotEqual, value.to_owned())),
+        ["revision", "=", n] => Ok(Compare::revision(key, Relation::Equal, Revision(number(n)?))),
+        ["version", "=", n] => Ok(Compare::version(key, Relation::Equal, number(n)?)),
         _ => {
             Err("invalid condition; expected KEY = VALUE, KEY != VALUE, KEY exists, KEY missing, \
              KEY revision = N or KEY version = N"
@@ -99,7 +101,28 @@ fn test(words: &[&str]) -> Result<Test, String> {
     }
 }
 
-fn step(words: &[&str]) -> Result<Operation, String> {
+fn prefix_compare(words: &[&str]) -> Result<Compare, String> {
+    match *words {
+        [prefix, "empty"] => Ok(Compare::prefix_empty(prefix.to_owned())),
+        [prefix, "digest", "=", text] => {
+            let digest: Digest = text.parse().map_err(|_: Error| {
+                format!("{text:?} is not a digest; use the one that `get-prefix` prints")
+            })?;
+            Ok(Compare::prefix_digest(prefix.to_owned(), digest))
+        }
+        _ => Err("invalid condition; expected PREFIX empty or PREFIX digest = DIGEST".into()),
+    }
+}
+
+fn step(words: &[&str]) -> Result<Step, String> {
+    let read_prefix = match *words {
+        ["get-prefix", prefix, ..] => Some(prefix.to_owned()),
+        _ => None,
+    };
+    Ok(Step { operation: operation(words)?, read_prefix })
+}
+
+fn operation(words: &[&str]) -> Result<Operation, String> {
     let own = str::to_owned;
     Ok(match *words {
         ["put", key, value] => Operation::put(own(key), own(value)),
@@ -108,6 +131,12 @@ fn step(words: &[&str]) -> Result<Operation, String> {
         ["get", key] => Operation::get(own(key)),
         ["incr", key] => Operation::increment(own(key), 1),
         ["incr", key, by] => Operation::increment(own(key), number(by)?),
+        ["put", _, _, "initial-ttl", ttl]
+        | ["incr", _, "initial-ttl", ttl]
+        | ["incr", _, _, "initial-ttl", ttl] => {
+            let ttl = parse_duration(ttl).map_err(|error| error.to_string())?;
+            operation(&words[..words.len() - 2])?.initial_ttl(ttl)
+        }
         // An empty word most often comes from an unset variable.
         ["del-prefix", ""] => {
             return Err(
@@ -126,9 +155,9 @@ fn step(words: &[&str]) -> Result<Operation, String> {
         ["del-range", start, end] => Operation::delete_range(own(start), own(end)),
         _ => {
             return Err(
-                "invalid operation; expected put KEY VALUE [keep-expiry], del KEY, get KEY, \
-                 incr KEY [BY], get-prefix PREFIX [LIMIT], get-range START END [LIMIT], \
-                 del-prefix PREFIX or del-range START END"
+                "invalid operation; expected put KEY VALUE [keep-expiry | initial-ttl TTL], \
+                 del KEY, get KEY, incr KEY [BY] [initial-ttl TTL], get-prefix PREFIX [LIMIT], \
+                 get-range START END [LIMIT], del-prefix PREFIX or del-range START END"
                     .into(),
             );
         }
@@ -177,7 +206,13 @@ fn quoted(chars: &mut impl Iterator<Item = char>) -> Result<String, String> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+
+    fn operations(steps: Vec<Step>) -> Vec<Operation> {
+        steps.into_iter().map(|step| step.operation).collect()
+    }
 
     #[test]
     fn compares_then_and_else_are_told_apart() {
@@ -185,21 +220,38 @@ mod tests {
             "# move\nif a = \"1 0\"\nif b missing\nthen\nput a \"x\\ty\"\nincr n -3\nelse\nget a\n",
         )
         .unwrap();
-        assert_eq!(
-            script.compares,
-            [
-                ("a".to_owned(), Test::Value(true, "1 0".to_owned())),
-                ("b".to_owned(), Test::Exists(false))
-            ]
-        );
-        assert_eq!(script.success, [Operation::put("a", "x\ty"), Operation::increment("n", -3)]);
-        assert_eq!(script.failure, [Operation::get("a")]);
+        let compares = [Compare::value("a", Relation::Equal, "1 0"), Compare::missing("b")];
+        assert_eq!(script.compares, compares);
+        let success = [Operation::put("a", "x\ty"), Operation::increment("n", -3)];
+        assert_eq!(operations(script.success), success);
+        assert_eq!(operations(script.failure), [Operation::get("a")]);
+    }
+
+    #[test]
+    fn conditions_on_prefixes_mix_with_those_on_keys() {
+        let text = "if-prefix p/ empty\nif a exists\nif-prefix q/ digest = 2-00000000000000ff";
+        let digest = Compare::prefix_digest("q/", "2-00000000000000ff".parse().unwrap());
+        let compares = [Compare::prefix_empty("p/"), Compare::exists("a"), digest];
+        assert_eq!(parse(text).unwrap().compares, compares);
+    }
+
+    #[test]
+    fn initial_ttl_follows_a_put_or_an_increment() {
+        let text =
+            "put a initial-ttl initial-ttl 1m\nincr b initial-ttl 60\nincr c 2 initial-ttl 1m";
+        let expected = [
+            Operation::put("a", "initial-ttl"),
+            Operation::increment("b", 1),
+            Operation::increment("c", 2),
+        ];
+        let expected = expected.map(|operation| operation.initial_ttl(Duration::from_secs(60)));
+        assert_eq!(operations(parse(text).unwrap().success), expected);
     }
 
     #[test]
     fn a_script_may_have_a_byte_order_mark_and_line_ends_of_windows() {
         let script = parse("\u{feff}put a 1\r\nget a\r\n").unwrap();
-        assert_eq!(script.success, [Operation::put("a", "1"), Operation::get("a")]);
+        assert_eq!(operations(script.success), [Operation::put("a", "1"), Operation::get("a")]);
     }
 
     #[test]
@@ -212,6 +264,9 @@ mod tests {
             ("del-prefix \"\"", "line 1: the prefix is empty"),
             ("del-range a \"\"", "line 1: END must not"),
             ("del-range \"\" a", "line 1: START must not"),
+            ("if-prefix p/", "line 1: invalid condition"),
+            ("if-prefix p/ digest = 7", "line 1: \"7\" is not a digest"),
+            ("put a b keep-expiry initial-ttl 5s", "line 1: invalid operation"),
             ("incr a x", "line 1: \"x\" is not a number"),
         ] {
             let error = parse(text).unwrap_err();

@@ -6,15 +6,14 @@
 use std::collections::{HashMap, HashSet};
 
 use anyhow::Result;
-use holdfast_client::{BatchAnswer, Client, Compare, Error, Guard, Relation, Txn, TxnDetails};
-use holdfast_model::Revision;
+use holdfast_client::{BatchAnswer, Client, Digest, Error, Guard, Txn, TxnDetails, TxnResult};
 use serde_json::{Map, Value, json};
 
 use crate::args::{Cli, Output, ReadArgs};
 use crate::data::{bytes_json, entry_json, input, missing, missing_json, to_wall_time};
 use crate::exit::{Exit, call_json, refused};
 use crate::output;
-use crate::script::{self, Test};
+use crate::script::{self, Step};
 use crate::session;
 
 /// Maximum size of a script.
@@ -191,17 +190,6 @@ pub async fn set(cli: &Cli, client: &Client, pairs: &[String]) -> Result<Exit> {
     Ok(exit)
 }
 
-fn compare(key: String, test: Test) -> Compare {
-    match test {
-        Test::Exists(true) => Compare::exists(key),
-        Test::Exists(false) => Compare::missing(key),
-        Test::Value(true, value) => Compare::value(key, Relation::Equal, value),
-        Test::Value(false, value) => Compare::value(key, Relation::NotEqual, value),
-        Test::Revision(n) => Compare::revision(key, Relation::Equal, Revision(n)),
-        Test::Version(n) => Compare::version(key, Relation::Equal, n),
-    }
-}
-
 /// `txn`: exit code 1 if the compares did not hold.
 ///
 /// # Errors
@@ -211,31 +199,43 @@ pub async fn transact(cli: &Cli, client: &Client, guard: Option<&Guard>) -> Resu
     let text = text.map_err(|error| refused(format!("the script is not UTF-8: {error}")))?;
     let script = script::parse(&text).map_err(refused)?;
     let mut txn = guard.into_iter().fold(client.txn(), Txn::guard);
-    for (key, test) in script.compares {
-        txn = txn.when(compare(key, test));
+    for compare in script.compares {
+        txn = txn.when(compare);
     }
-    for step in script.success {
-        txn = txn.then(step);
+    for step in &script.success {
+        txn = txn.then(step.operation.clone());
     }
-    for step in script.failure {
-        txn = txn.or_else(step);
+    for step in &script.failure {
+        txn = txn.or_else(step.operation.clone());
     }
     let details = txn.send_detailed().await?;
-    print(cli, &details)?;
+    print(cli, &details, if details.answer.succeeded { &script.success } else { &script.failure })?;
     Ok(if details.answer.succeeded { Exit::Done } else { Exit::No })
 }
 
-fn print(cli: &Cli, details: &TxnDetails) -> Result<()> {
+/// Returns the prefix that `step` has read and its digest, if `result` has all of its keys.
+fn digest_of<'a>(step: &'a Step, result: &TxnResult) -> Option<(&'a str, Digest)> {
+    let prefix = step.read_prefix.as_deref().filter(|_| !result.more)?;
+    Some((prefix, Digest::of(&result.entries)))
+}
+
+/// Prints the results of `steps`, which is the branch that has run.
+fn print(cli: &Cli, details: &TxnDetails, steps: &[Step]) -> Result<()> {
     let answer = &details.answer;
     if cli.output == Output::Json {
-        let results = answer.results.iter().zip(&details.revisions).map(|(result, revision)| {
-            json!({
+        let results = answer.results.iter().zip(&details.revisions).zip(steps);
+        let results = results.map(|((result, revision), step)| {
+            let mut document = json!({
                 "count": result.count,
                 "value": result.value,
                 "entries": result.entries.iter().map(entry_json).collect::<Vec<_>>(),
                 "more": result.more,
                 "revision": revision.0,
-            })
+            });
+            if let Some((_, digest)) = digest_of(step, result) {
+                document["digest"] = json!(digest.to_string());
+            }
+            document
         });
         let results: Vec<_> = results.collect();
         let succeeded = answer.succeeded;
@@ -243,7 +243,7 @@ fn print(cli: &Cli, details: &TxnDetails) -> Result<()> {
         let text = json!({"succeeded": succeeded, "revision": revision, "results": results});
         return Ok(output::line(&text.to_string())?);
     }
-    for result in &answer.results {
+    for (result, step) in answer.results.iter().zip(steps) {
         for entry in &result.entries {
             output::line(&format!(
                 "{}\t{}",
@@ -253,6 +253,9 @@ fn print(cli: &Cli, details: &TxnDetails) -> Result<()> {
         }
         if result.more {
             output::note(&format!("the interval has more than these {} keys", result.count));
+        }
+        if let Some((prefix, digest)) = digest_of(step, result) {
+            output::note(&format!("digest of {prefix:?}: {digest}"));
         }
     }
     let word = if answer.succeeded { "succeeded" } else { "condition failed" };

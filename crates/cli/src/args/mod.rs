@@ -181,6 +181,11 @@ pub enum Command {
         /// Expire the key after this duration, from 1s to ten years.
         #[arg(long, value_parser = duration)]
         ttl: Option<Duration>,
+        /// Expire the key after this duration if this write creates it. An existing key keeps its
+        /// TTL or lease.
+        #[arg(long, value_name = "TTL", value_parser = duration)]
+        #[arg(conflicts_with_all = ["ttl", "keep_expiry"])]
+        initial_ttl: Option<Duration>,
         /// Keep the TTL or lease of the key, which must exist. By default, a write removes them.
         #[arg(long, conflicts_with_all = ["ttl", "if_absent"])]
         keep_expiry: bool,
@@ -274,6 +279,10 @@ pub enum Command {
         /// Amount to add.
         #[arg(default_value_t = 1)]
         by: i64,
+        /// Expire the key after this duration if this write creates it. An existing key keeps its
+        /// TTL or lease.
+        #[arg(long, value_name = "TTL", value_parser = duration)]
+        initial_ttl: Option<Duration>,
         /// The option that guards the write.
         #[command(flatten)]
         guard: GuardArgs,
@@ -285,6 +294,10 @@ pub enum Command {
         /// Amount to subtract.
         #[arg(default_value_t = 1)]
         by: i64,
+        /// Expire the key after this duration if this write creates it. An existing key keeps its
+        /// TTL or lease.
+        #[arg(long, value_name = "TTL", value_parser = duration)]
+        initial_ttl: Option<Duration>,
         /// The option that guards the write.
         #[command(flatten)]
         guard: GuardArgs,
@@ -346,11 +359,18 @@ pub enum Command {
     /// can use any keys of the keyspace. Exits with code 1 if a condition does not hold.
     ///
     /// Conditions: `if KEY = VALUE`, `if KEY != VALUE`, `if KEY exists`, `if KEY missing`,
-    /// `if KEY revision = N`, `if KEY version = N`.
+    /// `if KEY revision = N`, `if KEY version = N`, `if-prefix PREFIX empty`,
+    /// `if-prefix PREFIX digest = DIGEST`.
     ///
-    /// Operations: `put KEY VALUE [keep-expiry]`, `del KEY`, `get KEY`, `incr KEY [BY]`,
-    /// `get-prefix PREFIX [LIMIT]`, `get-range START END [LIMIT]`, `del-prefix PREFIX`,
-    /// `del-range START END`. END is exclusive, and LIMIT is at most 1000, which is the default.
+    /// Operations: `put KEY VALUE [keep-expiry | initial-ttl TTL]`, `del KEY`, `get KEY`,
+    /// `incr KEY [BY] [initial-ttl TTL]`, `get-prefix PREFIX [LIMIT]`,
+    /// `get-range START END [LIMIT]`, `del-prefix PREFIX`, `del-range START END`. END is exclusive,
+    /// and LIMIT is at most 1000, which is the default. An initial TTL applies only if the
+    /// operation creates the key.
+    ///
+    /// A `get-prefix` that returns all keys of its prefix also prints their DIGEST. The condition
+    /// with that digest holds until a key with the prefix is created, changed or deleted. To
+    /// replace a prefix, follow `del-prefix` with a `put` for each new key.
     ///
     /// Words are separated by whitespace. Put a word in double quotes to include whitespace or the
     /// escapes `\"`, `\\`, `\n` and `\t`.

@@ -133,4 +133,7 @@ fn a_guarded_write_is_refused_without_a_valid_guard() {
 fn options_that_a_write_cannot_honor_are_refused() {
     assert!(refusal(&["mset", "a=1", "--guarded"]).contains("use `holdfast txn --guarded`"));
     assert!(refusal(&["put", "k", "v", "--keep-expiry", "--ttl", "5s"]).contains("--ttl"));
+    for other in ["--ttl=5s", "--keep-expiry"] {
+        assert!(refusal(&["put", "k", "v", "--initial-ttl=5s", other]).contains("--initial-ttl"));
+    }
 }
