@@ -28,6 +28,7 @@ mod protocol;
 #[allow(dead_code)]
 #[path = "../../released/driver.rs"]
 mod rust_driver;
+mod updates;
 mod watches;
 
 use std::fmt;

@@ -8,6 +8,7 @@
 pub(crate) mod abuse;
 pub(crate) mod availability;
 mod backups;
+mod contention;
 pub(crate) mod disasters;
 mod drops;
 pub(crate) mod lifetimes;
@@ -86,6 +87,9 @@ pub(crate) enum Trial {
     Transfers,
     /// A node that coordinates such transfers is killed. No key may stay blocked for more than 3 s.
     Claims,
+    /// Hot keys, an unavailable range and many followers, each beside a control. Two ranges must
+    /// reach a quarter of the transfers of one, and no wide request or follower may starve.
+    Contention,
     /// 200 tenants are added and half of them removed, while another writes without a failure.
     Tenants,
     /// Each of 200 idle tenants takes at most 1 MiB per node.
@@ -130,6 +134,7 @@ impl Trial {
             Self::Spread => splits::spread::trial(scale).await,
             Self::Transfers => transfers::growth::trial().await,
             Self::Claims => transfers::kills::trial(scale).await,
+            Self::Contention => contention::trial(scale).await,
             Self::Tenants => tenants::trial(scale).await,
             Self::IdleTenants => tenants::idle(scale).await,
         }

@@ -117,7 +117,7 @@ async fn call(
 }
 
 /// Returns the CPU time that all nodes have used since their start.
-fn used(cluster: &Cluster) -> Result<Duration> {
+pub(super) fn nodes_cpu_time(cluster: &Cluster) -> Result<Duration> {
     let mut ticks = 0;
     for node in 1..=cluster.size() {
         let process = cluster.node(node).pid().context("a node does not run")?;
@@ -134,9 +134,9 @@ fn used(cluster: &Cluster) -> Result<Duration> {
 /// Measures puts while the nodes do nothing else. It first waits for pending compactions.
 pub(super) async fn quiet(cluster: &Cluster, client: &Client) -> Result<Latencies> {
     let is_at_rest = async || {
-        let before = used(cluster)?;
+        let before = nodes_cpu_time(cluster)?;
         tokio::time::sleep(REST).await;
-        let used = used(cluster)?.saturating_sub(before);
+        let used = nodes_cpu_time(cluster)?.saturating_sub(before);
         let most = REST * u32::try_from(cluster.size())? / 30;
         ensure!(used < most, "the nodes still use {used:?} in {REST:?}");
         Ok(())

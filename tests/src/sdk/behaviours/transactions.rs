@@ -101,7 +101,7 @@ pub(super) async fn initial_ttl_applies_only_on_creation(case: &Case<'_>) -> Res
             program.ok(form(key, ttl_ms)).await?;
             expiries.push(case.entry(key).await?.context("the key is missing")?.expires_at_ms);
         }
-        let is_kept = expiries[0] != 0 && expiries[0] == expiries[1];
+        let is_kept = expiries[0].is_some() && expiries[0] == expiries[1];
         ensure!(is_kept, "{} has left the expiry times {expiries:?}", form(key, ttl_ms));
     }
     Ok(())

@@ -4,7 +4,8 @@
 //! and `b` at revision 17. Round 2 then asks both ranges whether these keys have changed since. If
 //! not, both values existed at one *moment* between the rounds, and this node evaluates the
 //! transaction on them. Otherwise it starts again. If one range (shard) has all keys, round 1
-//! suffices.
+//! suffices. It also does if a compare fails and the failure branch is empty: the compare failed at
+//! the moment at which its range was read, whatever the other ranges had then.
 //!
 //! After three attempts, it falls back to an ordinary transaction. It also does if the results are
 //! too large, so that only the state machine reports that limit as an error.
@@ -57,9 +58,11 @@ struct ReadSet<'a> {
 /// The result of an atomic read, with the header of its home.
 pub(crate) type AtomicRead = (Header, kv::TxnOutcome);
 
-/// The result of both rounds: entries that all existed at the same moment.
+/// The result of round 1. Once it is confirmed, its entries all existed at the same moment.
 #[derive(Default)]
-struct ConsistentView {
+struct View {
+    /// The requests of round 2; empty if it is not needed.
+    checks: Vec<(RangeSpan, UnchangedQuery)>,
     /// Each range, with the header that has the revision and time at which it was read.
     ranges: Vec<(RangeSpan, Header)>,
     /// The single keys that exist.
@@ -140,10 +143,10 @@ impl TxnService {
         // Forwarding is allowed even if the client forbade it: the other ranges may be on any node.
         let call = &CallContext { direct: false, ..call.clone() };
         for _ in 0..ATTEMPTS_MAX {
-            let view = self.read_consistent_view(call, &reads).await;
+            let view = self.read_confirmed_view(call, &reads, txn).await;
             reads.passed_rate_limit = true;
             let result = match view {
-                Ok(Some(moment)) => self.run_at(call, &reads, txn, &moment).await,
+                Ok(Some((view, holds))) => self.run_at(call, &reads, txn, holds, &view).await,
                 Ok(None) => continue,
                 Err(error) => Err(error),
             };
@@ -157,12 +160,29 @@ impl TxnService {
         Ok(None)
     }
 
-    /// Runs both rounds. Returns `None` if the second one finds a change.
-    async fn read_consistent_view(
+    /// Runs the rounds that `txn` needs, and returns whether its compares hold. Returns `None` if
+    /// round 2 finds a change.
+    async fn read_confirmed_view(
         &self,
         call: &CallContext,
         reads: &ReadSet<'_>,
-    ) -> Result<Option<ConsistentView>, ApiError> {
+        txn: &Txn,
+    ) -> Result<Option<(View, bool)>, ApiError> {
+        let mut view = self.read_view(call, reads, txn.compares_digest()).await?;
+        let holds = self.compares_hold(call, txn, &view).await?;
+        let checks = std::mem::take(&mut view.checks);
+        let is_settled = checks.is_empty() || !holds && txn.failure.is_empty();
+        let is_valid = is_settled || self.confirm(call, reads.keyspace, checks).await?;
+        Ok(is_valid.then_some((view, holds)))
+    }
+
+    /// Runs round 1.
+    async fn read_view(
+        &self,
+        call: &CallContext,
+        reads: &ReadSet<'_>,
+        compares_digest: bool,
+    ) -> Result<View, ApiError> {
         let keyspace = reads.keyspace;
         let by_range = self.keys_by_range(reads)?;
         // Earlier releases cannot wait for the claims on an interval without reading it.
@@ -181,29 +201,56 @@ impl TxnService {
             let passed_rate_limit =
                 reads.passed_rate_limit || !range_span.span.contains(reads.home);
             let mut spec = ReadSpec { passed_rate_limit, ..spec.clone() };
-            if is_one_round && !keys.intervals.is_empty() {
+            if (is_one_round || compares_digest) && !keys.intervals.is_empty() {
                 // Only the point of this query is needed, at which none of the keys is claimed.
                 let since = HistoryPoint { revision: Revision(u64::MAX), clock_ms: 0 };
                 let query = Query::Unchanged(UnchangedQuery { since, keys: keys.clone() }.into());
-                spec.at = Some(self.router.read(call, locator, &spec, &query).await?.point());
-                spec.passed_rate_limit = true;
+                let mut served = self.router.read(call, locator, &spec, &query).await?;
+                if keys.keys.is_empty() {
+                    served.reply = QueryResult::GetMany(Vec::new());
+                    return Ok((range_span, keys, served));
+                }
+                (spec.at, spec.passed_rate_limit) = (Some(served.point()), true);
             }
             let query = Query::GetMany(keys.keys.clone());
             let served = self.router.read(call, locator, &spec, &query).await?;
             Ok::<_, ApiError>((range_span, keys, served))
         };
         let requests: Vec<_> = by_range.into_iter().map(read).collect();
-        let (mut moment, mut checks) = (ConsistentView::default(), Vec::new());
+        let mut moment = View::default();
         for response in fan_out(requests).await {
             let (range_span, keys, served) = response?;
-            checks.push((range_span, UnchangedQuery { since: served.point(), keys }));
+            if !is_one_round {
+                moment.checks.push((range_span, UnchangedQuery { since: served.point(), keys }));
+            }
             moment.ranges.push((range_span, served.header));
             let QueryResult::GetMany(found) = served.reply else {
                 return Err(ApiError::unexpected("transaction", &served.reply));
             };
             moment.entries.extend(found.into_iter().flatten().map(|one| (one.key.clone(), one)));
         }
-        Ok((is_one_round || self.confirm(call, keyspace, checks).await?).then_some(moment))
+        Ok(moment)
+    }
+
+    async fn compares_hold(
+        &self,
+        call: &CallContext,
+        txn: &Txn,
+        view: &View,
+    ) -> Result<bool, ApiError> {
+        let mut of_keys = txn.compares.iter().filter(|one| one.digest().is_none());
+        let mut holds = of_keys.all(|one| one.holds(view.entries.get(&one.key)));
+        for compare @ Compare { key, end, .. } in &txn.compares {
+            if let Some(expected) = compare.digest().filter(|_| holds) {
+                let points = view.points_at(tag_position(key, end));
+                let interval = Interval { start: key.clone(), end: end.clone() };
+                let (keyspace, keys_max) = (view.ranges[0].0.keyspace, expected.count + 1);
+                let found =
+                    digest_interval(&self.router, call, keyspace, &points, interval, keys_max);
+                holds = found.await? == expected;
+            }
+        }
+        Ok(holds)
     }
 
     /// Returns `None` unless `txn` is flat, has no guard, and only reads.
@@ -256,29 +303,18 @@ impl TxnService {
         Ok(keys_by_range.into_iter().map(|(index, keys)| (range_spans[index], keys)).collect())
     }
 
-    /// Runs `txn` at `moment`. Returns `None` if its results reach their limit.
+    /// Runs a branch of `txn` at `moment`. Returns `None` if its results reach their limit.
     async fn run_at(
         &self,
         call: &CallContext,
         reads: &ReadSet<'_>,
         txn: &Txn,
-        moment: &ConsistentView,
+        succeeded: bool,
+        moment: &View,
     ) -> Result<Option<AtomicRead>, ApiError> {
         let home =
             moment.ranges.iter().find(|(range_span, _)| range_span.span.contains(reads.home));
         let Some(&(home, header)) = home else { return Ok(None) };
-        let mut of_keys = txn.compares.iter().filter(|one| one.digest().is_none());
-        let mut succeeded = of_keys.all(|one| one.holds(moment.entries.get(&one.key)));
-        for compare @ Compare { key, end, .. } in &txn.compares {
-            if let Some(expected) = compare.digest().filter(|_| succeeded) {
-                let points = moment.points_at(tag_position(key, end));
-                let interval = Interval { start: key.clone(), end: end.clone() };
-                let (router, keys_max) = (&self.router, expected.count + 1);
-                let found =
-                    digest_interval(router, call, home.keyspace, &points, interval, keys_max);
-                succeeded = found.await? == expected;
-            }
-        }
         let (mut results, mut bytes) = (Vec::new(), 0);
         for TxnStep { operation } in txn.branch(succeeded) {
             results.push(match operation {
@@ -332,7 +368,7 @@ impl ReadSet<'_> {
     }
 }
 
-impl ConsistentView {
+impl View {
     /// Returns the point of the range at `position`, or of all ranges.
     fn points_at(&self, position: Option<u64>) -> Vec<(Span, HistoryPoint)> {
         let points = self.ranges.iter().map(|&(range_span, Header { revision, clock_ms, .. })| {

@@ -4,9 +4,10 @@
 //! request's first attempt, and the older attempt wins a conflict.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use holdfast_env::lock::Mutex;
-use holdfast_model::{ClientId, RangeId};
+use holdfast_model::{ClientId, KeyspaceId, LeaseId, RangeId};
 
 use crate::types::SessionTag;
 
@@ -14,6 +15,8 @@ use crate::types::SessionTag;
 const AGES_MAX: usize = 1_024;
 /// Maximum number of ranges that are remembered as unavailable.
 const UNAVAILABLE_MAX: usize = 16_384;
+/// Maximum number of leases whose sweeps are remembered.
+const SWEEPS_MAX: usize = 4_096;
 
 /// The locks are needed because every thread coordinates requests.
 #[derive(Default)]
@@ -22,6 +25,20 @@ pub(crate) struct CoordinatorMemory {
     ages: Mutex<VecDeque<(ClientId, u64, u64)>>,
     /// The ranges that have failed to vote or decide, and have not been probed successfully since.
     unavailable: Mutex<BTreeSet<RangeId>>,
+    /// The leases that were swept last.
+    sweeps: Mutex<VecDeque<((KeyspaceId, LeaseId), SharedSweep)>>,
+}
+
+/// Locked during a sweep, so that those of one lease follow each other.
+type SharedSweep = Arc<tokio::sync::Mutex<Swept>>;
+
+/// What the sweeps of an ended lease have found so far.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Swept {
+    /// When the lease ended. Its ID may be granted again later.
+    pub ended_ms: u64,
+    /// The number of attachments whose keys had left the lease.
+    pub stale: u64,
 }
 
 /// Keeps the age of a request for its retry, unless it is [decided](Undecided::decided) first.
@@ -38,6 +55,17 @@ impl CoordinatorMemory {
         let SessionTag { client, seq, .. } = session?;
         let ages = self.ages.lock();
         ages.iter().find(|kept| (kept.0, kept.1) == (client, seq)).map(|kept| kept.2)
+    }
+
+    /// Returns the state that a revocation shares with the sweeps that run in the background.
+    pub(super) fn sweep_of(&self, keyspace: KeyspaceId, lease: LeaseId) -> SharedSweep {
+        let mut sweeps = self.sweeps.lock();
+        let known = sweeps.iter().position(|(id, _)| *id == (keyspace, lease));
+        let sweep =
+            known.and_then(|index| sweeps.remove(index)).map(|(_, it)| it).unwrap_or_default();
+        sweeps.truncate(SWEEPS_MAX - 1);
+        sweeps.push_front(((keyspace, lease), sweep.clone()));
+        sweep
     }
 
     pub(super) fn is_unavailable(&self, range: RangeId) -> bool {

@@ -29,6 +29,7 @@ use holdfast_replica::Replica;
 use holdfast_runtime::{sleep, stall_point};
 use holdfast_wire::v1::ErrorCode;
 
+use super::memory::Swept;
 use super::{CONTENTION_VERSION, RingExtent, TxnService, system_call};
 use crate::disk::ReadKind;
 use crate::query::{Query, QueryResult, ReadSpec, ScanQuery, query_limit};
@@ -56,7 +57,7 @@ impl TxnService {
     }
 
     /// Has the leader of an ended lease delete its keys now. Returns the header of the end, and
-    /// the number of stale attachments that it has found.
+    /// the number of stale attachments that this leader has found.
     pub(crate) async fn complete_revocation(
         self: &Arc<Self>,
         call: &CallContext,
@@ -81,15 +82,21 @@ impl TxnService {
         id: LeaseId,
     ) -> CoordinatorResult {
         let config = config_of(replica)?;
+        let swept = self.memory.sweep_of(config.keyspace, id);
+        let mut swept = swept.lock().await;
         // A new leader may not have applied the end of the lease yet.
         self.probe(Locator::Id(config.range), system_call(REQUEST_WAIT).deadline).await?;
-        let (mut stale, mut after) = (0, Bytes::new());
-        let (has_ended, mut keys) = self.attachments(replica, id, Bytes::new()).await?;
+        let mut after = Bytes::new();
+        let (ended_ms, mut keys) = self.attachments(replica, id, Bytes::new()).await?;
+        let has_ended = ended_ms.is_some();
+        if let Some(ended_ms) = ended_ms.filter(|ms| *ms != swept.ended_ms) {
+            *swept = Swept { ended_ms, stale: 0 };
+        }
         while let Some(last) = keys.last() {
             after.clone_from(last);
             stall_point("leader sweeps a lease").await;
             if has_ended {
-                stale += self.unbind(&config, id, keys).await?;
+                swept.stale += self.unbind(&config, id, keys).await?;
             } else {
                 self.prune(&config, id, keys).await?;
             }
@@ -99,12 +106,11 @@ impl TxnService {
         let ApiResponse { header, .. } =
             self.router.propose_at(replica, &system_call(REQUEST_WAIT), end).await?;
         // After a split during the sweep, the lease may have more remote keys.
-        if has_ended && self.attachments(replica, id, Bytes::new()).await?.0 {
+        if has_ended && self.attachments(replica, id, Bytes::new()).await?.0.is_some() {
             return Err(ApiError::NotReady("the keys of the lease are still being deleted".into()));
         }
-        let revision = header.revision;
-        let swept =
-            kv::LeaseOutcome { id, ttl_ms: 0, expires_at_ms: 0, keys_removed: stale, revision };
+        let (keys_removed, revision) = (swept.stale, header.revision);
+        let swept = kv::LeaseOutcome { id, ttl_ms: 0, expires_at_ms: 0, keys_removed, revision };
         Ok(ApiResponse { header, value: kv::Outcome::Lease(swept) })
     }
 
@@ -292,16 +298,16 @@ impl TxnService {
         Ok(())
     }
 
-    /// Returns whether a lease has ended, and the next page of its keys after `after`.
+    /// Returns when a lease has ended, if it has, and the next page of its keys after `after`.
     async fn attachments(
         &self,
         replica: &Replica,
         id: LeaseId,
         after: Bytes,
-    ) -> Result<(bool, Vec<Bytes>)> {
+    ) -> Result<(Option<u64>, Vec<Bytes>)> {
         let read = move |reader: &kv::Reader| {
-            let has_ended = reader.lease(id)?.is_some_and(|lease| lease.has_ended);
-            Ok((has_ended, reader.lease_keys(id, &after, PAGE_KEYS)?))
+            let ended = reader.lease(id)?.filter(|lease| lease.has_ended);
+            Ok((ended.map(|lease| lease.expires_at_ms), reader.lease_keys(id, &after, PAGE_KEYS)?))
         };
         let deadline = system_call(REQUEST_WAIT).deadline;
         self.disk.read_disk(ReadKind::Scan, deadline, replica.reader(), read).await
