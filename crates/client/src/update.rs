@@ -102,7 +102,7 @@ impl<E: From<Error>> Update<'_, E> {
                 put = put.guard(guard);
             }
             if put.await?.applied {
-                contender.after_success();
+                contender.after_success(|_| true);
                 return Ok(new);
             }
             tracing::debug!("repeating an update after a conflict");

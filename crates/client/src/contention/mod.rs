@@ -115,10 +115,10 @@ impl Contender {
         Ok(())
     }
 
-    /// Records that the call has succeeded.
-    pub(crate) fn after_success(&self) {
+    /// Records that the call has succeeded, and which keys or prefixes it `has_written`.
+    pub(crate) fn after_success(&self, has_written: impl Fn(&Bytes) -> bool) {
         if let Some(turn) = &*self.turn.lock() {
-            turn.ticket.narrow_window();
+            turn.ticket.record_success(has_written(turn.ticket.key()));
         }
     }
 

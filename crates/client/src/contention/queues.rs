@@ -2,6 +2,9 @@
 //!
 //! A call that keeps its turn for too long is *overtaken*: it continues, and the turn passes to the
 //! first waiter. The others keep waiting, so a stalled call adds one competitor and not all.
+//!
+//! Calls that only read the key do not compete. A queue whose calls keep succeeding without writing
+//! its key therefore *opens*: all its calls run at once, until the next conflict.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,11 +19,15 @@ use crate::client::Client;
 
 /// A window below this causes no pause, and is not worth remembering.
 pub(super) const WINDOW_MIN: Duration = Duration::from_millis(1);
-const WINDOW_MAX: Duration = Duration::from_secs(1);
+/// With less, the old calls of a hundred clients retry so often that the conflicts keep all CPUs
+/// busy, and all other calls become old too.
+const WINDOW_MAX: Duration = Duration::from_secs(4);
 /// Time after which a call that keeps its turn is overtaken.
 const TURN_MAX: Duration = Duration::from_secs(1);
 /// Time for which a queue without calls remembers its window.
 const IDLE_MAX: Duration = Duration::from_secs(2);
+/// Number of calls in a row that succeed without writing the key, after which its queue opens.
+const READERS_MAX: u32 = 4;
 /// Number of queues above which those without calls are not kept.
 const QUEUES_MAX: usize = 1_024;
 
@@ -51,6 +58,8 @@ struct Queue {
     turn_end: Deadline,
     /// The upper bound of the pause before a run.
     window: Duration,
+    /// The number of calls in a row that have succeeded without writing the key.
+    readers: u32,
     /// When the queue expires if it has no tickets.
     expiry: Deadline,
 }
@@ -64,11 +73,13 @@ pub(super) struct QueueTicket {
 }
 
 impl QueueTicket {
-    /// Joins the queue of `key`, and creates it if necessary.
+    /// Joins the queue of `key` after a conflict, and creates or closes it if necessary.
     pub(super) fn new(client: &Client, key: &[u8]) -> Self {
         let mut table = client.inner.queues.0.lock();
         table.sweep();
-        table.issue(client, (client.keyspace.clone(), Bytes::copy_from_slice(key)))
+        let ticket = table.issue(client, (client.keyspace.clone(), Bytes::copy_from_slice(key)));
+        table.queues.entry(ticket.name.clone()).and_modify(|queue| queue.readers = 0);
+        ticket
     }
 
     /// Joins the queue of the first of `keys` that has one.
@@ -79,7 +90,8 @@ impl QueueTicket {
         }
         table.sweep();
         let mut names = keys.iter().map(|key| (client.keyspace.clone(), key.clone()));
-        let name = names.find(|name| table.queues.get(name).is_some_and(Queue::is_live))?;
+        let is_contended = |queue: &Queue| queue.is_live() && !queue.is_open();
+        let name = names.find(|name| table.queues.get(name).is_some_and(is_contended))?;
         Some(table.issue(client, name))
     }
 
@@ -102,6 +114,10 @@ impl QueueTicket {
         }
     }
 
+    pub(super) fn key(&self) -> &Bytes {
+        &self.name.1
+    }
+
     pub(super) fn window(&self) -> Duration {
         self.with_queue(|queue| queue.window)
     }
@@ -111,9 +127,15 @@ impl QueueTicket {
         self.with_queue(|queue| queue.window = (2 * queue.window).max(run).min(WINDOW_MAX));
     }
 
-    /// Records a success.
-    pub(super) fn narrow_window(&self) {
-        self.with_queue(|queue| queue.window /= 2);
+    /// Records the success of a call, which `has_written` the key or not.
+    pub(super) fn record_success(&self, has_written: bool) {
+        self.with_queue(|queue| {
+            queue.window /= 2;
+            queue.readers = if has_written { 0 } else { READERS_MAX.min(queue.readers + 1) };
+            while queue.is_open() && !queue.waiters.is_empty() {
+                queue.advance();
+            }
+        });
     }
 
     fn with_queue<T: Default>(&self, access: impl FnOnce(&mut Queue) -> T) -> T {
@@ -164,7 +186,12 @@ impl Queue {
     fn new() -> Self {
         let (window, expiry) = (Duration::ZERO, Deadline::after(IDLE_MAX));
         let turn_end = Deadline::after(TURN_MAX);
-        Self { tickets: 0, holder: None, waiters: BTreeMap::new(), turn_end, window, expiry }
+        let waiters = BTreeMap::new();
+        Self { tickets: 0, holder: None, waiters, turn_end, window, readers: 0, expiry }
+    }
+
+    fn is_open(&self) -> bool {
+        self.readers == READERS_MAX
     }
 
     fn is_live(&self) -> bool {

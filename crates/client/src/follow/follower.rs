@@ -4,7 +4,8 @@
 //! then delivers the changes. Ranges send their events independently, so the copy may hold half of
 //! a transaction. A read therefore *confirms* it: if the prefix has the *digest* of the copy (a
 //! hash of its keys and revisions), the copy is the current state. If that keeps failing, another
-//! snapshot scan replaces the copy.
+//! snapshot scan replaces the copy. An idle copy is confirmed periodically too, because a watch
+//! stays open while one of its ranges is unavailable.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,6 +26,8 @@ use crate::watch::{Event, EventKind, Watch};
 const STATE_PAUSE: Duration = Duration::from_millis(100);
 /// Time for the missing events to arrive after a failed confirmation.
 const EVENTS_WAIT: Duration = Duration::from_millis(50);
+/// Time without a change after which the copy is confirmed again.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of confirmations for one state.
 const CONFIRMATIONS_MAX: u32 = 3;
 /// Maximum number of scans for one state, if history is compacted while they read.
@@ -52,6 +55,8 @@ struct Mirror {
     watch: Watch,
     /// Whether events were applied since the last confirmation or scan.
     has_changed: bool,
+    /// When it is confirmed again, unless it changes.
+    idle_check: Deadline,
     status: FollowStatus,
 }
 
@@ -68,7 +73,7 @@ impl Follower {
                 Ok(Some(current)) => tokio::select! {
                     biased;
                     request = requests.recv() => request,
-                    received = current.receive() => {
+                    received = self.receive_or_check(current) => {
                         mirror = received.and(mirror);
                         continue;
                     }
@@ -108,29 +113,59 @@ impl Follower {
     /// Waits for a change, and returns the copy if it could be confirmed.
     async fn confirm_change(&mut self, mut mirror: Mirror) -> Result<Option<Mirror>, Error> {
         while !mirror.has_changed {
-            mirror.receive().await?;
+            self.receive_or_check(&mut mirror).await?;
         }
         let mut until = self.pause;
         for _ in 0..CONFIRMATIONS_MAX {
             mirror.receive_until(until).await?;
-            let is_possible = self.can_confirm && mirror.digest.0.count <= DIGEST_KEYS_MAX;
-            if !std::mem::take(&mut mirror.has_changed) || !is_possible {
+            if !std::mem::take(&mut mirror.has_changed) {
                 break;
             }
-            // A node serves identical requests with one read, so all followers send this shape.
-            let compare = Compare::prefix_digest(self.prefix.clone(), mirror.digest);
-            match self.client.txn().when(compare).await {
-                Ok(response) if response.succeeded => return Ok(Some(mirror)),
-                Ok(_) => until = Deadline::after(EVENTS_WAIT),
-                Err(error) if is_refusal(&error) => {
-                    tracing::debug!(%error, "following a prefix with scans only");
-                    self.can_confirm = false;
-                    break;
-                }
-                Err(error) => return Err(error),
+            match self.confirm(&mut mirror).await? {
+                Some(true) => return Ok(Some(mirror)),
+                Some(false) => until = Deadline::after(EVENTS_WAIT),
+                None => break,
             }
         }
         Ok(None)
+    }
+
+    /// Waits for a message of the watch, or checks a copy that has been idle. Cancel safe.
+    async fn receive_or_check(&mut self, mirror: &mut Mirror) -> Result<(), Error> {
+        if mirror.has_changed {
+            return mirror.receive().await;
+        }
+        if let Ok(received) = mirror.idle_check.limit(mirror.receive()).await {
+            return received;
+        }
+        match self.confirm(mirror).await {
+            Ok(Some(false)) => {
+                mirror.has_changed = true;
+                self.status.record_change();
+            }
+            Ok(_) => self.status.record_watch(mirror.watch.interruption()),
+            Err(error) => self.status.record_watch(Some(&error)),
+        }
+        Ok(())
+    }
+
+    /// Returns whether the copy is the current state; `None` if the cluster cannot tell.
+    async fn confirm(&mut self, mirror: &mut Mirror) -> Result<Option<bool>, Error> {
+        let mut result = Ok(None);
+        if self.can_confirm && mirror.digest.0.count <= DIGEST_KEYS_MAX {
+            // A node serves identical requests with one read, so all followers send this shape.
+            let compare = Compare::prefix_digest(self.prefix.clone(), mirror.digest);
+            result = self.client.txn().when(compare).await.map(|response| Some(response.succeeded));
+        }
+        mirror.idle_check = Deadline::after(IDLE_CHECK_INTERVAL);
+        match result {
+            Err(error) if is_refusal(&error) => {
+                tracing::debug!(%error, "following a prefix with scans only");
+                self.can_confirm = false;
+                Ok(None)
+            }
+            result => result,
+        }
     }
 
     async fn scan(&mut self) -> Result<Mirror, Error> {
@@ -148,6 +183,7 @@ impl Follower {
             entries: entries.into_iter().map(|entry| (entry.key.clone(), entry)).collect(),
             watch: changes.unopened(),
             has_changed: false,
+            idle_check: Deadline::after(IDLE_CHECK_INTERVAL),
             status: self.status.clone(),
         })
     }

@@ -70,17 +70,18 @@ impl Client {
             });
             let result = contender.enclose(run).await;
             let state = std::mem::take(&mut *shared.lock());
-            let contended = state.smallest_key.clone().unwrap_or_default();
+            let changed = state.reads.changed_by(&state.writes);
+            let contended = changed.first().or(state.smallest_key.as_ref()).cloned();
             // The closure may have replaced or ignored the error of a conflict.
             if !state.has_conflict {
                 let value = result?;
                 if state.commit(self).await? {
-                    contender.after_success();
+                    contender.after_success(|key| changed.contains(key));
                     return Ok(value);
                 }
             }
             tracing::debug!("repeating a transaction after a conflict");
-            contender.after_conflict(&contended).await?;
+            contender.after_conflict(&contended.unwrap_or_default()).await?;
         }
     }
 }
@@ -205,10 +206,10 @@ impl Transaction {
     }
 
     /// Deletes every key that starts with `prefix`, including those that this transaction has
-    /// written so far. An empty prefix matches all keys.
+    /// written so far.
     ///
-    /// Later puts replace the contents of the prefix, which requires cluster version 7. With more
-    /// than 100,000 keys, the transaction fails with [`Error::Invalid`].
+    /// Later puts replace the contents of the prefix, which requires cluster version 7. With an
+    /// empty prefix or more than 100,000 keys, the transaction fails with [`Error::Invalid`].
     pub fn delete_prefix(&mut self, prefix: impl Into<Bytes>) {
         self.state.lock().writes.delete_prefix(prefix.into());
     }
@@ -223,7 +224,8 @@ impl Transaction {
         self.increment_with(key.into(), delta, Expiry::Keep).await
     }
 
-    /// Like [`Transaction::increment`], and makes the key expire after `ttl`.
+    /// Like [`Transaction::increment`], and makes the key expire after `ttl`. It keeps its lease,
+    /// so the transaction fails with [`Error::Invalid`] if it also puts a key that has one.
     ///
     /// # Errors
     /// See [`Transaction::increment`].
@@ -260,26 +262,38 @@ impl Transaction {
         expiry: Expiry,
     ) -> Result<i64, Error> {
         let old = self.get(key.clone()).await?;
-        self.state.lock().writes.increment(key, old.as_deref(), delta, expiry)
+        let needs_lease = matches!(expiry, Expiry::Ttl(_)) && self.state.lock().hides_lease(&key);
+        if needs_lease {
+            self.read(vec![key.clone()]).await?;
+        }
+        let mut state = self.state.lock();
+        let is_leased = state.reads.is_leased(&key);
+        state.writes.increment(key, old.as_deref(), is_leased, delta, expiry)
     }
 
     async fn values(&mut self, keys: Vec<Bytes>) -> Result<Vec<Option<Bytes>>, Error> {
         let unread = self.state.lock().unread(&keys);
         if !unread.is_empty() {
-            self.before_read(&unread).await?;
-            let compares = self.state.lock().reads.compares();
-            let entries = match unread.as_slice() {
-                [key] if compares.is_empty() => {
-                    Some(vec![self.client.get(key.clone()).level(ReadLevel::Linearizable).await?])
-                }
-                _ => self.client.get_if(compares, &unread).await?,
-            };
-            let mut state = self.state.lock();
-            let entries = entries.ok_or_else(|| state.conflict())?;
-            state.reads.add_keys(unread.into_iter().zip(entries));
+            self.read(unread).await?;
         }
         let state = self.state.lock();
         Ok(keys.iter().map(|key| state.value(key).flatten()).collect())
+    }
+
+    /// Reads the stored entries of `keys`, which are in order.
+    async fn read(&mut self, keys: Vec<Bytes>) -> Result<(), Error> {
+        self.before_read(&keys).await?;
+        let compares = self.state.lock().reads.compares();
+        let entries = match keys.as_slice() {
+            [key] if compares.is_empty() => {
+                Some(vec![self.client.get(key.clone()).level(ReadLevel::Linearizable).await?])
+            }
+            _ => self.client.get_if(compares, &keys).await?,
+        };
+        let mut state = self.state.lock();
+        let entries = entries.ok_or_else(|| state.conflict())?;
+        state.reads.add_keys(keys.into_iter().zip(entries));
+        Ok(())
     }
 
     /// Waits for a turn if one of `keys`, which are in order, is contended.
@@ -300,8 +314,8 @@ struct State {
     reads: Reads,
     writes: Writes,
     guard: Option<Guard>,
-    /// The smallest key or prefix that the run has requested. Runs that read the same keys in
-    /// different orders queue for the same one.
+    /// The smallest key or prefix that the run has requested. It queues for this one after a
+    /// conflict, unless it has written any that it has read.
     smallest_key: Option<Bytes>,
     has_conflict: bool,
 }
@@ -316,6 +330,11 @@ impl State {
     /// Returns the value of `key` after the writes so far, if the run knows it.
     fn value(&self, key: &[u8]) -> Option<Option<Bytes>> {
         self.writes.value(key).or_else(|| self.reads.value(key))
+    }
+
+    /// Whether a write keeps the lease that `key` may have, and the run has not read that.
+    fn hides_lease(&self, key: &[u8]) -> bool {
+        self.writes.keeps_expiry(key) && self.reads.value(key).is_none()
     }
 
     fn knows_prefix(&self, prefix: &[u8]) -> bool {

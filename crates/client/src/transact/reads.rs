@@ -2,12 +2,13 @@
 //!
 //! A *digest* is a hash of the keys and revisions under a prefix.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use holdfast_model::{Revision, prefix_end};
 
 use super::under;
+use super::writes::Writes;
 use crate::client::Client;
 use crate::digest::{DIGEST_KEYS_MAX, Digest};
 use crate::error::Error;
@@ -30,6 +31,16 @@ impl Reads {
     /// Returns the value of `key`, if the run knows it.
     pub(super) fn value(&self, key: &[u8]) -> Option<Option<Bytes>> {
         Some(self.entry(key)?.map(|entry| entry.value.clone()))
+    }
+
+    pub(super) fn is_leased(&self, key: &[u8]) -> bool {
+        self.entry(key).flatten().is_some_and(|entry| entry.lease.is_some())
+    }
+
+    /// Returns the keys and scanned prefixes that `writes` change.
+    pub(super) fn changed_by(&self, writes: &Writes) -> BTreeSet<Bytes> {
+        let keys = self.keys.keys().filter(|key| writes.value(key).is_some());
+        keys.chain(self.prefixes.keys().filter(|prefix| writes.touches(prefix))).cloned().collect()
     }
 
     /// Returns whether a scanned prefix covers all keys that start with `prefix`.
@@ -106,19 +117,27 @@ impl PrefixScan {
     pub(super) async fn run(self, client: &Client) -> Result<Option<Vec<Entry>>, Error> {
         let Self { prefix, compares, keys_max } = self;
         let unchanged = compares.into_iter().fold(client.txn(), Txn::when);
-        let mut first = unchanged.clone().then(Operation::get_prefix(prefix.clone(), 0)).await?;
-        if !first.succeeded {
-            return Ok(None);
-        }
-        let page = first.results.pop();
-        let page = page.ok_or_else(|| Error::Malformed("no result for a prefix".to_owned()))?;
-        let mut entries = page.entries;
-        if page.more {
+        let first = unchanged.clone().then(Operation::get_prefix(prefix.clone(), 0)).await;
+        let (mut entries, more) = match first {
+            Ok(first) if !first.succeeded => return Ok(None),
+            Ok(mut first) => {
+                let page = first.results.pop();
+                let page = page.ok_or_else(|| Error::Malformed("no result for a prefix".into()))?;
+                (page.entries, page.more)
+            }
+            // The values of a tagged prefix do not fit into one response.
+            Err(Error::TooLarge { .. }) => (Vec::new(), true),
+            Err(error) => return Err(error),
+        };
+        if more {
             let after = |last: &Entry| [&last.key[..], &[0]].concat().into();
             let start = entries.last().map_or_else(|| prefix.clone(), after);
             let rest = client.scan_range(start, prefix_end(&prefix)).level(ReadLevel::Linearizable);
             let limit = keys_max.saturating_sub(entries.len() as u64) + 1;
-            entries.extend(rest.limit(limit).collect().await?);
+            match rest.limit(limit).collect().await {
+                Err(Error::Compacted { .. }) => return Ok(None),
+                rest => entries.extend(rest?),
+            }
         }
         if entries.len() as u64 > keys_max {
             let message = format!(
@@ -129,7 +148,7 @@ impl PrefixScan {
             return Err(Error::TooLarge { message, bound: DIGEST_KEYS_MAX });
         }
         // The pages were read at different moments.
-        if page.more
+        if more
             && !unchanged.when(Compare::prefix_unchanged(prefix, &entries)).await?.succeeded
         {
             return Ok(None);

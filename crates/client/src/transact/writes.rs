@@ -43,6 +43,12 @@ enum Write {
         sum: i64,
         exists: bool,
     },
+    /// Increments that set a TTL on a key with a lease, which a put could not keep.
+    ExpiringIncrement {
+        delta: i64,
+        sum: i64,
+        ttl: Duration,
+    },
 }
 
 impl Writes {
@@ -50,7 +56,9 @@ impl Writes {
     pub(super) fn value(&self, key: &[u8]) -> Option<Option<Bytes>> {
         match self.keys.get(key) {
             Some(Write::Put(value, _)) => Some(Some(value.clone())),
-            Some(Write::Increment { sum, .. }) => Some(Some(sum.to_string().into())),
+            Some(Write::Increment { sum, .. } | Write::ExpiringIncrement { sum, .. }) => {
+                Some(Some(sum.to_string().into()))
+            }
             Some(Write::Delete) => Some(None),
             None => self.has_deleted(key).then_some(None),
         }
@@ -59,6 +67,18 @@ impl Writes {
     /// Returns whether a deleted prefix covers all keys that start with `prefix`.
     pub(super) fn has_deleted(&self, prefix: &[u8]) -> bool {
         self.prefixes.iter().any(|deleted| prefix.starts_with(deleted))
+    }
+
+    /// Returns whether any key that starts with `prefix` may be written or deleted.
+    pub(super) fn touches(&self, prefix: &[u8]) -> bool {
+        self.has_deleted(prefix)
+            || self.keys_under(prefix).next().is_some()
+            || self.prefixes.iter().any(|deleted| deleted.starts_with(prefix))
+    }
+
+    /// Returns whether `key` is put with the TTL or lease that is stored.
+    pub(super) fn keeps_expiry(&self, key: &[u8]) -> bool {
+        matches!(self.keys.get(key), Some(Write::Put(_, Expiry::Keep | Expiry::InitialTtl(_))))
     }
 
     /// Returns the written keys that start with `prefix`.
@@ -87,16 +107,22 @@ impl Writes {
                     Expiry::Never
                 }
             }
+            (Expiry::Keep | Expiry::InitialTtl(_), Some(Write::ExpiringIncrement { .. })) => {
+                self.failure.get_or_insert(lease_and_ttl(&key));
+                return;
+            }
             (expiry, _) => expiry,
         };
         self.keys.insert(key, Write::Put(value, expiry));
     }
 
     /// Adds `delta` to `old`, which is the value of `key` in this run, and returns the sum.
+    /// `is_leased` describes the stored key.
     pub(super) fn increment(
         &mut self,
         key: Bytes,
         old: Option<&[u8]>,
+        is_leased: bool,
         delta: i64,
         expiry: Expiry,
     ) -> Result<i64, Error> {
@@ -109,7 +135,22 @@ impl Writes {
         let sum = add(old.map_or(Some(0), number))?;
         self.check(expiry);
         let put = |expiry| Write::Put(sum.to_string().into(), expiry);
+        let keeps_lease = is_leased && old.is_some();
         let write = match (expiry, self.keys.get(&key)) {
+            (Expiry::Ttl(_), Some(Write::Put(_, earlier))) => {
+                if matches!(earlier, Expiry::Lease(_)) || keeps_lease && self.keeps_expiry(&key) {
+                    self.failure.get_or_insert(lease_and_ttl(&key));
+                }
+                put(expiry)
+            }
+            (_, Some(&Write::ExpiringIncrement { delta, ttl, .. })) => {
+                let ttl = if let Expiry::Ttl(new) = expiry { new } else { ttl };
+                Write::ExpiringIncrement { delta: add(Some(delta))?, sum, ttl }
+            }
+            (Expiry::Ttl(ttl), earlier) if keeps_lease => {
+                let before = if let Some(Write::Increment { delta, .. }) = earlier { *delta } else { 0 };
+                Write::ExpiringIncrement { delta: add(Some(before))?, sum, ttl }
+            }
             (Expiry::Ttl(_), _) => put(expiry),
             (Expiry::InitialTtl(ttl), _) if old.is_none() => put(Expiry::Ttl(ttl)),
             (_, Some(Write::Put(_, earlier))) => put(*earlier),
@@ -134,6 +175,10 @@ impl Writes {
     }
 
     pub(super) fn delete_prefix(&mut self, prefix: Bytes) {
+        if prefix.is_empty() {
+            let text = "the prefix to delete is empty, and would match all keys";
+            self.failure.get_or_insert(Error::Invalid(text.to_owned()));
+        }
         self.keys.retain(|key, _| !key.starts_with(&prefix));
         if !self.has_deleted(&prefix) {
             self.prefixes.retain(|deleted| !deleted.starts_with(&prefix));
@@ -150,6 +195,9 @@ impl Writes {
             Write::Put(value, expiry) => expiry.set_on(Operation::put(key, value)),
             Write::Delete => Operation::delete(key),
             Write::Increment { delta, .. } => Operation::increment(key, delta),
+            Write::ExpiringIncrement { delta, ttl, .. } => {
+                Operation::increment_with_ttl(key, delta, ttl)
+            }
         });
         Ok(self.prefixes.into_iter().map(Operation::delete_prefix).chain(keys).collect())
     }
@@ -173,6 +221,11 @@ impl Expiry {
             Self::InitialTtl(ttl) => put.initial_ttl(ttl),
         }
     }
+}
+
+fn lease_and_ttl(key: &[u8]) -> Error {
+    let key = key.escape_ascii();
+    Error::Invalid(format!("\"{key}\" has a lease, so a transaction cannot both put it and add a TTL"))
 }
 
 /// Parses a number as servers do, which accept no plus sign.

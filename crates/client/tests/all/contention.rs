@@ -146,3 +146,23 @@ async fn outage_is_not_contention() {
     let error = update(&client, &AtomicUsize::new(0)).await.unwrap_err();
     assert!(matches!(error, Error::Deadline { .. }) && !error.is_contention(), "{error}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn one_change_of_a_key_that_all_read_does_not_serialize_them() {
+    let (store, cluster) = Store::start().await;
+    let client = cluster.client().await;
+    let work = async |task: usize| {
+        let body = async |mut tx: holdfast_client::Transaction| {
+            tx.get("config").await?;
+            sleep(SECOND / 5).await;
+            tx.put(format!("user/{task}"), "1");
+            Ok(())
+        };
+        client.transact(body).await
+    };
+    let change = async {
+        sleep(SECOND / 10).await;
+        store.put("config", "1");
+    };
+    timeout(5 * SECOND, join(in_tasks(10, work), change)).await.unwrap();
+}

@@ -38,7 +38,7 @@ async fn combined(key: &'static str, script: &str) -> String {
                 "lease" => tx.put_with_lease(key, "1", LeaseId(7)),
                 "keep" => tx.put_keeping_expiry(key, "1"),
                 "delete" => tx.delete(key),
-                "clear" => tx.delete_prefix(""),
+                "clear" => tx.delete_prefix(&key[..1]),
                 "add" => _ = tx.increment(key, 1).await?,
                 "add-ttl" => _ = tx.increment_with_ttl(key, 1, FIVE).await?,
                 _ => _ = tx.increment_with_initial_ttl(key, 1, NINE).await?,
@@ -65,7 +65,7 @@ async fn writes_to_one_key_leave_the_expiry_that_they_would_one_by_one() {
         ("stored", "ttl add initial", "ttl 5000"),
         ("stored", "ttl put initial", "none"),
         ("stored", "lease add-initial keep", "lease 7"),
-        ("stored", "lease add-ttl add", "ttl 5000"),
+        ("stored", "keep add-ttl add", "ttl 5000"),
         ("stored", "delete initial", "ttl 9000"),
         ("stored", "clear initial", "ttl 9000"),
         ("stored", "clear add-initial", "ttl 9000"),
@@ -184,4 +184,35 @@ async fn refusal_of_an_older_server_asks_for_an_upgrade() {
         assert!(matches!(result, Err(Error::Unimplemented(_))), "{result:?}");
     }
     assert!(matches!(client.put("k", "v").ttl(Duration::ZERO).await, Err(Error::Invalid(_))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn increment_with_a_ttl_never_detaches_a_key_from_its_lease() {
+    let leased = |_: &Store, call: &Call, _| match call {
+        Call::Get(get) => {
+            let (key, value) = (get.key.clone(), "1".into());
+            let entry = Some(v1::Entry { key, value, lease_id: 7, ..<_>::default() });
+            Some(Reply::Get(v1::GetResponse { found: true, entry, ..<_>::default() }))
+        }
+        Call::Txn(_) => Some(Reply::Txn(v1::TxnResponse {
+            succeeded: true,
+            results: vec![<_>::default()],
+            ..<_>::default()
+        })),
+        _ => None,
+    };
+    let (_, cluster) = Store::start_with(leased).await;
+    let client = cluster.client().await;
+    let _ = client.transact(async |mut tx| tx.increment_with_ttl("k", 1, FIVE).await).await;
+    assert!(matches!(last_step(&cluster), Step::ExpiringIncrement(_)));
+    for has_new_lease in [true, false] {
+        let both = client.transact(async |mut tx| {
+            match has_new_lease {
+                true => tx.put_with_lease("k", "1", LeaseId(8)),
+                false => tx.put_keeping_expiry("k", "1"),
+            }
+            tx.increment_with_ttl("k", 1, FIVE).await
+        });
+        assert!(matches!(both.await, Err(Error::Invalid(_))));
+    }
 }

@@ -90,8 +90,10 @@ async fn change_costs_one_confirmation_and_survives_cancellation() {
     scene.send(Kind::Delete, v1::Entry { key: "b".into(), revision: 9, ..<_>::default() });
     assert!(timeout(4 * MOMENT, scene.follow.next()).await.is_err());
     assert_eq!(scene.next().await, "a=1,c=1");
-    assert!(timeout(60 * SECOND, scene.follow.next()).await.is_err());
+    assert!(timeout(9 * SECOND, scene.follow.next()).await.is_err());
     assert_eq!(scene.requests(), [1, 1, 2]);
+    assert!(timeout(56 * SECOND, scene.follow.next()).await.is_err());
+    assert_eq!(scene.requests(), [1, 1, 8], "an idle state is confirmed every 10 s");
     for (_, call) in scene.cluster.log.lock().iter() {
         if let Call::Txn(txn) = call {
             let shape = v1::TxnRequest { compares: txn.compares[..1].to_vec(), ..<_>::default() };
@@ -194,4 +196,13 @@ async fn state_is_outdated_while_the_watch_cannot_resume() {
     is_down.store(false, Ordering::Relaxed);
     sleep(10 * SECOND).await;
     assert_eq!(scene.follow.status().outdated(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn change_that_the_watch_does_not_deliver_is_noticed() {
+    let mut scene = Scene::start(|_, _, _| None).await;
+    scene.store.put("a", "1");
+    sleep(10 * SECOND).await;
+    assert!(scene.follow.status().outdated().is_some());
+    assert_eq!(scene.next().await, "a=1,b=0");
 }

@@ -4,9 +4,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use holdfast_client::{Client, Compare, Digest, Error, Operation};
-use holdfast_wire::v1::{self, compare::Target, txn_operation::Operation as Step};
+use holdfast_wire::v1::{self, ErrorCode, compare::Target, txn_operation::Operation as Step};
 
-use crate::mock::{Call, Cluster};
+use crate::mock::{Call, Cluster, refusal};
 use crate::store::{PAGE_KEYS, Store};
 
 fn txns(cluster: &Cluster) -> Vec<v1::TxnRequest> {
@@ -184,4 +184,28 @@ async fn conditions_on_a_prefix_hold_until_it_changes() {
     for text in ["", "1", "1-abc", "x-0000000000000000", "1-000000000000000g"] {
         assert!(matches!(text.parse::<Digest>(), Err(Error::Invalid(_))), "{text}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn scan_survives_large_values_and_a_compaction() {
+    let (store, cluster) = Store::start_with(|_, call, before| match call {
+        Call::Txn(txn) if !txn.success.is_empty() => Some(refusal(ErrorCode::TooLarge, 0)),
+        Call::Scan(_) if before == 0 => Some(refusal(ErrorCode::Compacted, 0)),
+        _ => None,
+    })
+    .await;
+    fill(&store, "p/", 3);
+    assert_eq!(count(&cluster.client().await, &["p/"]).await, Ok(3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn empty_prefix_is_not_deleted() {
+    let (_, cluster) = Store::start().await;
+    let client = cluster.client().await;
+    let deleted = client.transact(async |mut tx| {
+        tx.delete_prefix("");
+        Ok(())
+    });
+    assert!(matches!(deleted.await, Err(Error::Invalid(_))));
+    assert_eq!(txns(&cluster), []);
 }

@@ -10,13 +10,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use holdfast_env::lock::Mutex;
-use holdfast_runtime::Deadline;
+use holdfast_runtime::{Deadline, sleep};
 
 use crate::types::ApiError;
 
 /// Time after which a request stops waiting for others, and executes the read itself. The request
 /// that executes it may belong to a client that has stalled.
 const WAIT_MAX: Duration = Duration::from_secs(1);
+/// Pause between two executions of one read, in which the rest of a burst of requests arrives.
+const EXECUTION_PAUSE: Duration = Duration::from_millis(30);
 
 /// The reads in progress, by what they read. The lock is needed because requests arrive on any
 /// thread.
@@ -61,6 +63,9 @@ impl<K: Ord + Clone, V: Clone> SharedReads<K, V> {
         if let Some((_, result)) = last.as_ref().filter(|(number, _)| *number > arrived) {
             return Ok(result.clone());
         }
+        if last.is_some() {
+            sleep(EXECUTION_PAUSE.min(deadline.remaining() / 2)).await;
+        }
         let number = read.begun.fetch_add(1, Ordering::SeqCst) + 1;
         let result = execute.await?;
         *last = Some((number, result.clone()));
@@ -82,7 +87,6 @@ impl<K: Ord, V> Drop for Membership<'_, K, V> {
 mod tests {
     use futures_util::future::join_all;
     use holdfast_model::millis;
-    use holdfast_runtime::sleep;
 
     use super::*;
 
@@ -109,13 +113,13 @@ mod tests {
     async fn reads_share_only_an_execution_that_begins_after_them() {
         let reads = [("a", 0), ("a", 50), ("b", 60), ("a", 90), ("a", 150)];
         let starts = starts(&reads.map(|(key, at_ms)| (key, at_ms, 100))).await;
-        assert_eq!(starts, [0, 100, 60, 100, 200].map(Some));
+        assert_eq!(starts, [0, 130, 60, 130, 260].map(Some));
     }
 
     #[tokio::test(start_paused = true)]
     async fn read_takes_over_from_one_that_fails_or_stalls() {
         let failing = [("a", 0, 100), ("a", 10, 11), ("a", 20, 100)];
-        assert_eq!(starts(&failing).await, [Some(0), None, Some(111)]);
+        assert_eq!(starts(&failing).await, [Some(0), None, Some(171)]);
         assert_eq!(starts(&[("a", 0, 9_000), ("a", 10, 100)]).await, [Some(0), Some(1_010)]);
     }
 }

@@ -22,7 +22,9 @@ const WAIT_MAX: Duration = Duration::from_secs(3);
 
 const SUBSCRIBERS: usize = 200;
 const FLAGS: usize = 50;
-const CHANGES: usize = 100;
+const CHANGES: u32 = 40;
+/// Time between two changes. It exceeds the pause between two states of a follower.
+const CHANGE_INTERVAL: Duration = Duration::from_millis(250);
 /// Largest CPU time that a change may cost the nodes with followers, relative to watchers.
 const COST_RATIO_MAX: f64 = 3.0;
 
@@ -95,17 +97,21 @@ pub(super) async fn cost(cluster: &Cluster) -> Result<Vec<Figure>> {
     Ok(figures)
 }
 
-/// Changes one flag after the other, each once all `subscribers` have received the last change.
+/// Returns the CPU time that a change adds to that of idle `subscribers`, all of which receive it.
 async fn cpu_time_per_change(
     cluster: &Cluster,
     writer: &Client,
     mut subscribers: Vec<BoxStream<'static, Result<(), Error>>>,
 ) -> Result<Duration> {
-    let before = nodes_cpu_time(cluster)?;
+    let (before, start) = (nodes_cpu_time(cluster)?, Instant::now());
     for number in 0..CHANGES {
-        writer.increment(flag(number % FLAGS), 1).await?;
+        writer.increment(flag(number as usize % FLAGS), 1).await?;
         let received = try_join_all(subscribers.iter_mut().map(TryStreamExt::try_next));
         tokio::time::timeout(PATIENCE, received).await.context("a change did not arrive")??;
+        tokio::time::sleep_until((start + CHANGE_INTERVAL * (number + 1)).into()).await;
     }
-    Ok((nodes_cpu_time(cluster)? - before) / CHANGES as u32)
+    let (after, elapsed) = (nodes_cpu_time(cluster)?, start.elapsed());
+    tokio::time::sleep(elapsed / 2).await;
+    let idle = 2 * (nodes_cpu_time(cluster)? - after);
+    Ok((after - before).saturating_sub(idle) / CHANGES)
 }

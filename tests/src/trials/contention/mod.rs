@@ -21,11 +21,11 @@ pub(crate) async fn trial(scale: u64) -> Result<Vec<Figure>> {
     let time = WORKLOAD_TIME * u32::try_from(scale)? / 100;
     let mut cluster = Cluster::start(&Options::nodes(3)).await?;
     let figures = async {
-        let mut figures = hot_keys::two_keys(&cluster, time).await?;
+        let mut figures = followers::cost(&cluster).await?;
+        figures.extend(hot_keys::two_keys(&cluster, time).await?);
         figures.extend(hot_keys::wide_requests(&cluster, time).await?);
         figures.extend(hot_keys::updates(&cluster).await?);
         figures.extend(followers::beside_writers(&cluster, time).await?);
-        figures.extend(followers::cost(&cluster).await?);
         figures.extend(outage::healthy_key(&mut cluster, time).await?);
         Ok(figures)
     };

@@ -7,7 +7,7 @@
 //! suffices. It also does if a compare fails and the failure branch is empty: the compare failed at
 //! the moment at which its range was read, whatever the other ranges had then.
 //!
-//! After three attempts, it falls back to an ordinary transaction. It also does if the results are
+//! After at most three attempts, it falls back to an ordinary transaction. It also does if the results are
 //! too large, so that only the state machine reports that limit as an error.
 //!
 //! Terms:
@@ -17,8 +17,10 @@
 //! * A *point* is the revision and time at which a range was read.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::{Either, ready, select};
 use holdfast_access::Interval;
 use holdfast_env::{defect, sometimes};
 use holdfast_kv as kv;
@@ -27,7 +29,7 @@ use holdfast_kv::command::{
 };
 use holdfast_model::limits::{REQUEST_BYTES_MAX, SCAN_PAGE_KEYS_MAX};
 use holdfast_model::{Revision, Span, position};
-use holdfast_runtime::stall_point;
+use holdfast_runtime::{Deadline, stall_point};
 use holdfast_wire::v1::ErrorCode;
 
 use super::{CONTENTION_VERSION, TxnService};
@@ -39,6 +41,9 @@ use crate::types::{ApiError, CallContext, Header, HistoryPoint, TxnEvent};
 
 /// Maximum number of attempts.
 const ATTEMPTS_MAX: usize = 3;
+/// Time after which a read without compares makes no further attempt. It has waited for claims,
+/// and its keys would change again. With compares, the next attempt probably finds that they fail.
+const ATTEMPTS_TIME: Duration = Duration::from_millis(250);
 
 /// The keys that the compares and both branches of a transaction read.
 struct ReadSet<'a> {
@@ -142,11 +147,13 @@ impl TxnService {
     ) -> Result<Option<AtomicRead>, ApiError> {
         // Forwarding is allowed even if the client forbade it: the other ranges may be on any node.
         let call = &CallContext { direct: false, ..call.clone() };
+        let attempts_end = Deadline::after(ATTEMPTS_TIME);
         for _ in 0..ATTEMPTS_MAX {
             let view = self.read_confirmed_view(call, &reads, txn).await;
             reads.passed_rate_limit = true;
             let result = match view {
                 Ok(Some((view, holds))) => self.run_at(call, &reads, txn, holds, &view).await,
+                Ok(None) if attempts_end.has_passed() && txn.compares.is_empty() => break,
                 Ok(None) => continue,
                 Err(error) => Err(error),
             };
@@ -169,10 +176,19 @@ impl TxnService {
         txn: &Txn,
     ) -> Result<Option<(View, bool)>, ApiError> {
         let mut view = self.read_view(call, reads, txn.compares_digest()).await?;
-        let holds = self.compares_hold(call, txn, &view).await?;
         let checks = std::mem::take(&mut view.checks);
-        let is_settled = checks.is_empty() || !holds && txn.failure.is_empty();
-        let is_valid = is_settled || self.confirm(call, reads.keyspace, checks).await?;
+        let confirm = async {
+            Ok::<_, ApiError>(
+                checks.is_empty() || self.confirm(call, reads.keyspace, checks).await?,
+            )
+        };
+        let compare = self.compares_hold(call, txn, &view);
+        // Round 2 does not wait for a digest, because the keys could change meanwhile.
+        let (holds, confirmed) = match select(Box::pin(compare), Box::pin(confirm)).await {
+            Either::Left((holds, confirm)) => (holds?, Either::Left(confirm)),
+            Either::Right((confirmed, holds)) => (holds.await?, Either::Right(ready(confirmed))),
+        };
+        let is_valid = !holds && txn.failure.is_empty() || confirmed.await?;
         Ok(is_valid.then_some((view, holds)))
     }
 
