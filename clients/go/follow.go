@@ -32,7 +32,7 @@ func (c *Client) ScanAndWatch(ctx context.Context, watch Watch, options ...ReadO
 //
 // It keeps the keys in memory, applies the events of one watch, and has the cluster confirm each state. If
 // the keys change too fast for that, it reads the prefix again. It always does so with more than 100,000
-// keys, and before Holdfast 0.4.0.
+// keys, and before Holdfast 0.4.0. Otherwise it also confirms the state after every 10 s without an event.
 //
 // After the first state, it reconnects for as long as ctx lasts. An error is the last element. To notice
 // an outage meanwhile, use [Client.FollowWithStatus].

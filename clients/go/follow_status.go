@@ -9,7 +9,7 @@ import (
 type FollowStatus struct {
 	// Outdated reports that a change was seen and not yet returned, or that the watch or the reads are
 	// failing. It is also set before the first state and after the loop. A node that stops responding is
-	// noticed after about 5 s.
+	// noticed after about 5 s, and a range that stops delivering events by the confirmation every 10 s.
 	Outdated bool
 	// Since is when the state became outdated, or the zero time. On a busy prefix, it is always recent.
 	Since time.Time

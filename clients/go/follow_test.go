@@ -53,7 +53,7 @@ type followedNode struct {
 	status    func() FollowStatus
 }
 
-func follow(t *testing.T, confirm func(digest *pb.KeysDigest) (bool, error)) *followedNode {
+func follow(t *testing.T, confirm func(digest *pb.KeysDigest) (bool, error), options ...Option) *followedNode {
 	node := &followedNode{responses: make(chan *pb.WatchResponse)}
 	c := connect(t, fake(t, map[string]handler{
 		methodScan: func(n int, s grpc.ServerStream) error {
@@ -73,7 +73,7 @@ func follow(t *testing.T, confirm func(digest *pb.KeysDigest) (bool, error)) *fo
 			}
 			return s.SendMsg(&pb.TxnResponse{Succeeded: holds})
 		},
-	}))
+	}), options...)
 	states, status := c.FollowWithStatus(within(t, time.Minute), "k")
 	equal(t, status().Outdated, true)
 	next, stop := iter.Pull2(states)
@@ -160,6 +160,40 @@ func TestFollowOnlyScansAfterARefusal(t *testing.T) {
 		}
 		equal(t, node.requests(), "3 scans, 1 confirmations")
 	}
+}
+
+func shortenIdleConfirmations(t *testing.T) {
+	interval := idleConfirmationInterval
+	idleConfirmationInterval = time.Millisecond
+	t.Cleanup(func() { idleConfirmationInterval = interval })
+}
+
+func TestIdleFollowNoticesAChangeWithoutAnEvent(t *testing.T) {
+	shortenIdleConfirmations(t)
+	var node *followedNode
+	node = follow(t, func(*pb.KeysDigest) (bool, error) { return node.confirmations.Load() < 3, nil })
+	equal(t, node.next(), "k=scan2")
+	equal(t, node.requests(), "2 scans, 3 confirmations")
+}
+
+func TestIdleFollowReportsAFailedConfirmation(t *testing.T) {
+	shortenIdleConfirmations(t)
+	var isDown atomic.Bool
+	isDown.Store(true)
+	node := follow(t, func(*pb.KeysDigest) (bool, error) {
+		if isDown.Load() {
+			return false, errBroken
+		}
+		return true, nil
+	}, WithTimeout(time.Second))
+	next := make(chan string)
+	go func() { next <- node.next() }()
+	eventually(t, func() bool { return node.status().Outdated })
+	is(t, node.status().Err, ErrUnavailable)
+	isDown.Store(false)
+	eventually(t, func() bool { return node.status() == FollowStatus{} })
+	node.put("k", []byte("event"))
+	equal(t, <-next, "k=event")
 }
 
 func TestFollowScansInsteadOfBufferingTooMuch(t *testing.T) {

@@ -16,6 +16,10 @@ const (
 	eventPatience = 50 * time.Millisecond
 )
 
+// idleConfirmationInterval is how often a state without events is confirmed, because a watch can stay open
+// while one of its ranges no longer delivers. Tests shorten it.
+var idleConfirmationInterval = 10 * time.Second
+
 // A follower is one loop over [Client.Follow].
 //
 // A watch delivers each range at its own pace, so the result of applying events may have half a
@@ -51,7 +55,7 @@ func (f *follower) run(ctx context.Context, yield func([]Entry, error) bool) (er
 				return nil
 			}
 			f.hasChanged = false
-			f.buffer.await(never)
+			f.buffer.await(f.idleLimit())
 		} else if errors.Is(err, ErrCompacted) || isOutage(err) && hasState {
 			f.tracker.outdate(err)
 		} else {
@@ -61,6 +65,14 @@ func (f *follower) run(ctx context.Context, yield func([]Entry, error) bool) (er
 			return err
 		}
 	}
+}
+
+// idleLimit is how long to wait for events before the state is confirmed without any.
+func (f *follower) idleLimit() time.Duration {
+	if f.scansOnly {
+		return never
+	}
+	return idleConfirmationInterval
 }
 
 // refresh brings entries to a state that has existed since the call began.
@@ -87,8 +99,7 @@ func (f *follower) applyAndConfirm(ctx context.Context) (bool, error) {
 			break
 		}
 		f.apply(f.buffer.take())
-		// A node shares one read among identical requests, so this one must have nothing else.
-		result, err := f.client.Txn(ctx, Txn{If: []Compare{f.digest.compare(f.prefix, prefixEnd(f.prefix))}})
+		result, err := f.confirm(ctx)
 		switch {
 		case isOutage(err):
 			return false, err
@@ -99,8 +110,18 @@ func (f *follower) applyAndConfirm(ctx context.Context) (bool, error) {
 		case result.Succeeded:
 			return true, nil
 		}
+		f.tracker.outdate(nil)
 	}
 	return false, nil
+}
+
+// confirm asks whether the prefix has the digest of entries.
+func (f *follower) confirm(ctx context.Context) (TxnResult, error) {
+	// A distant deadline of ctx would replace the client's timeout, and hide a failure until then.
+	ctx, cancel := context.WithTimeout(ctx, f.client.config.timeout)
+	defer cancel()
+	// A node shares one read among identical requests, so this one must have nothing else.
+	return f.client.Txn(ctx, Txn{If: []Compare{f.digest.compare(f.prefix, prefixEnd(f.prefix))}})
 }
 
 func (f *follower) apply(events []Event) {
