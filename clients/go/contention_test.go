@@ -18,8 +18,7 @@ import (
 func testContention(t *testing.T, _ *cluster, c *Client) { checkTurns(t, c, 2) }
 
 func TestCallersOfOneClientTakeTurns(t *testing.T) {
-	node := &memoryNode{entries: map[string]*pb.Entry{}}
-	checkTurns(t, connect(t, fake(t, map[string]handler{methodGet: node.get, methodPut: node.put, methodTxn: node.txn})), 30)
+	checkTurns(t, inMemory(t), 30)
 }
 
 // checkTurns has 64 callers change the same keys, and checks that none fails and few runs are wasted.
@@ -75,6 +74,11 @@ func checkTurns(t *testing.T, c *Client, calls int) {
 type memoryNode struct {
 	mutex   sync.Mutex
 	entries map[string]*pb.Entry
+}
+
+func inMemory(t *testing.T) *Client {
+	node := &memoryNode{entries: map[string]*pb.Entry{}}
+	return connect(t, fake(t, map[string]handler{methodGet: node.get, methodPut: node.put, methodTxn: node.txn}))
 }
 
 func (m *memoryNode) get(_ int, s grpc.ServerStream) error {
@@ -133,6 +137,18 @@ func contested(t *testing.T, get handler) (*Client, *atomic.Int64) {
 	}})), &puts
 }
 
+// aside waits for f on another goroutine, where its calls do not count as nested.
+func aside(f func()) func() {
+	return func() {
+		done := make(chan struct{})
+		go func() {
+			defer close(done)
+			f()
+		}()
+		<-done
+	}
+}
+
 // withTurn runs f in the second run of an update of "k" by a contested client.
 func withTurn(ctx context.Context, c *Client, f func()) error {
 	runs := 0
@@ -150,7 +166,7 @@ func queueCount(c *Client) int {
 	return len(c.contention.queues)
 }
 
-func TestNestedCallsPassAStalledTurnOneByOne(t *testing.T) {
+func TestCallsPassAStalledTurnAtMostInPairs(t *testing.T) {
 	c, _ := contested(t, responds(&pb.GetResponse{}))
 	var running, overlaps atomic.Int64
 	equal(t, withTurn(t.Context(), c, func() {
@@ -158,7 +174,7 @@ func TestNestedCallsPassAStalledTurnOneByOne(t *testing.T) {
 		for range 16 {
 			group.Go(func() {
 				must(c.Update(t.Context(), "k", func([]byte) ([]byte, error) {
-					overlaps.Add(running.Add(1) - 1)
+					overlaps.Add(max(running.Add(1)-2, 0))
 					defer running.Add(-1)
 					return nil, sleep(t.Context(), time.Millisecond)
 				}))
@@ -170,9 +186,127 @@ func TestNestedCallsPassAStalledTurnOneByOne(t *testing.T) {
 	equal(t, queueCount(c), 0)
 }
 
+// meeting returns a function that waits until it has been called count times, or until ctx ends.
+func meeting(ctx context.Context, count int64) func() error {
+	var arrived atomic.Int64
+	complete := make(chan struct{})
+	return func() error {
+		if arrived.Add(1) == count {
+			close(complete)
+		}
+		select {
+		case <-complete:
+			return nil
+		case <-ctx.Done():
+			return fmt.Errorf("only %d of %d runs were concurrent", arrived.Load(), count)
+		}
+	}
+}
+
+func TestChangeOfASharedKeyDoesNotSerializeItsReaders(t *testing.T) {
+	const callers = 32
+	for _, readsOwnKey := range []bool{true, false} {
+		c, ctx := inMemory(t), within(t, defaultTimeout)
+		serialRuns := int64(maxReadOnlyTurns)
+		if readsOwnKey {
+			serialRuns = 0
+		}
+		first, second := meeting(ctx, callers), meeting(ctx, callers-serialRuns)
+		change := sync.OnceFunc(func() { must(c.Put(ctx, "config", nil)) })
+		var runs atomic.Int64
+		var group sync.WaitGroup
+		for caller := range callers {
+			group.Go(func() {
+				keys := []string{"config", fmt.Sprint("user/", caller)}
+				if err := c.Transact(ctx, func(tx *Transaction) error {
+					if readsOwnKey {
+						must(tx.GetMany(keys...))
+					}
+					must(tx.GetMany("config"))
+					tx.Put(keys[1], nil)
+					switch run := runs.Add(1); {
+					case run <= callers:
+						defer change()
+						return first()
+					case run <= callers+serialRuns:
+						// A caller that meets its conflict after the queue has dissolved would start another.
+						return sleep(ctx, 100*time.Millisecond)
+					}
+					return second()
+				}); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		group.Wait()
+		equal(t, runs.Load(), 2*callers)
+	}
+}
+
+func TestNestedCallsShareTheTurn(t *testing.T) {
+	const callers = 16
+	c := inMemory(t)
+	first := meeting(within(t, defaultTimeout), callers)
+	var runs atomic.Int64
+	var group sync.WaitGroup
+	for range callers {
+		group.Go(func() {
+			if err := c.Transact(t.Context(), func(tx *Transaction) error {
+				must(tx.Increment("k", 1))
+				runs.Add(1)
+				for range maxReadOnlyTurns {
+					if err := c.Transact(t.Context(), func(tx *Transaction) error { return failure(tx.GetMany("k")) }); err != nil {
+						return err
+					}
+				}
+				return first()
+			}); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	group.Wait()
+	equal(t, runs.Load(), 2*callers-1)
+}
+
+func TestStalledTurnAdmitsTheNewestWaiter(t *testing.T) {
+	c, _ := contested(t, responds(&pb.GetResponse{}))
+	var runs atomic.Int64
+	var group sync.WaitGroup
+	defer group.Wait()
+	finished := make(chan struct{})
+	defer close(finished)
+	equal(t, withTurn(t.Context(), c, aside(func() {
+		for range 4 {
+			group.Go(func() {
+				must(c.Update(t.Context(), "k", func([]byte) ([]byte, error) { runs.Add(1); <-finished; return nil, nil }))
+			})
+		}
+		eventually(t, func() bool {
+			c.contention.mutex.Lock()
+			defer c.contention.mutex.Unlock()
+			return len(c.contention.queues[contendedKey{key: "k"}].waiters) == 4
+		})
+		must(c.Update(t.Context(), "k", appending("x")))
+		equal(t, runs.Load() <= 1, true)
+	})), nil)
+}
+
+func TestShortTimeoutAllowsASecondRun(t *testing.T) {
+	var puts atomic.Int64
+	c := connect(t, fake(t, map[string]handler{methodGet: responds(&pb.GetResponse{}), methodPut: func(_ int, s grpc.ServerStream) error {
+		return s.SendMsg(&pb.PutResponse{Applied: puts.Add(1) > 1})
+	}}))
+	// A busy machine can use up the timeout, so one success is enough.
+	eventually(t, func() bool {
+		puts.Store(0)
+		return failure(c.Update(within(t, 100*time.Millisecond), "k", appending("x"))) == nil && puts.Load() == 2
+	})
+}
+
 func TestWaiterFailsWithoutRunningAndOthersDoNotWait(t *testing.T) {
 	c, puts := contested(t, responds(&pb.GetResponse{}))
-	equal(t, withTurn(t.Context(), c, func() {
+	equal(t, withTurn(t.Context(), c, aside(func() {
 		is(t, failure(c.Update(within(t, 300*time.Millisecond), "k", nil)), ErrContention, ErrUnavailable, context.DeadlineExceeded)
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
@@ -182,7 +316,7 @@ func TestWaiterFailsWithoutRunningAndOthersDoNotWait(t *testing.T) {
 		equal(t, puts.Load(), 1)
 		must(c.Update(within(t, 500*time.Millisecond), "other", appending("x")))
 		must(c.Keyspace("other").Update(within(t, 500*time.Millisecond), "k", appending("x")))
-	}), nil)
+	})), nil)
 	equal(t, queueCount(c), 0)
 }
 

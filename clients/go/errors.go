@@ -77,6 +77,8 @@ type Error struct {
 	kind  error
 	cause error
 	code  pb.ErrorCode
+	// reason distinguishes some errors that share their code.
+	reason string
 	// transient says that another attempt may succeed.
 	transient bool
 	// mayHaveRun says that the attempt may have been executed.

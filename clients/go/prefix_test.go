@@ -93,11 +93,14 @@ func testScanPages(t *testing.T, c *Client) {
 	must(c.BatchWrite(t.Context(), ops[1000]))
 	check("s/", 1001)
 
-	must(c.Put(t.Context(), "large/0000", nil))
-	for _, key := range []string{"large/a", "large/b"} {
-		must(c.Put(t.Context(), key, bytes.Repeat([]byte("x"), 9<<20)))
+	// The server truncates a first page that is too large, but refuses it if the prefix has a tag.
+	for _, prefix := range []string{"large/", "{large}"} {
+		must(c.Put(t.Context(), prefix+"0000", nil))
+		for _, key := range []string{"a", "b"} {
+			must(c.Put(t.Context(), prefix+key, bytes.Repeat([]byte("x"), 9<<20)))
+		}
+		check(prefix, 3)
 	}
-	check("large/", 3)
 }
 
 func testReplacePrefix(t *testing.T, c *Client) {
@@ -173,6 +176,16 @@ func TestLaterPageThatContradictsAReadIsAConflict(t *testing.T) {
 		return nil
 	}), nil)
 	equal(t, fmt.Sprintf("%q", seen), `["" "a/2="]`)
+}
+
+func TestCompactedLaterPageIsAConflict(t *testing.T) {
+	c := connect(t, fake(t, map[string]handler{
+		methodTxn:  scripted(&record[string]{}, func(n int) *pb.TxnResult { return &pb.TxnResult{More: n == 1} }),
+		methodScan: func(int, grpc.ServerStream) error { return refuse(pb.ErrorCode_ERROR_CODE_COMPACTED) },
+	}))
+	runs := 0
+	equal(t, c.Transact(t.Context(), func(tx *Transaction) error { runs++; return failure(tx.Scan("a/")) }), nil)
+	equal(t, runs, 2)
 }
 
 func TestScansAreLimitedInTotal(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
+	"slices"
 	"time"
 )
 
@@ -13,6 +14,9 @@ const (
 	commitRequests = 4
 	// minReadTime is the least time that a wait leaves for the reads of the next run.
 	minReadTime = 50 * time.Millisecond
+	// A short timeout reduces the two minimums to these fractions of it, so that a second run fits.
+	commitTimeDivisor = 4
+	readTimeDivisor   = 8
 	// A call's pauses shrink with its age, to minPauseShare of the window at urgentAge of its timeout.
 	minPauseShare = 0.05
 	urgentAge     = 0.6
@@ -23,7 +27,7 @@ type retrier struct {
 	client            *Client
 	ctx               context.Context
 	startAt, deadline time.Time
-	// ticket is set once the call has been admitted by a queue. It joins at most one.
+	// ticket is set once the call has been admitted by a queue. It is in at most one at a time.
 	ticket *queueTicket
 	// isContended says that the call has had a conflict, or has waited for a turn.
 	isContended    bool
@@ -36,6 +40,8 @@ type runState struct {
 	// the same keys in different orders agree on it.
 	smallestKey string
 	hasRead     bool
+	// rewritten has the keys and scanned prefixes that the run has both read and written.
+	rewritten []string
 	// admittedAt is when the run began with the turn. It is zero if the run read something before that.
 	admittedAt time.Time
 }
@@ -46,16 +52,15 @@ func (c *Client) untilNoConflict(ctx context.Context, run func(*retrier) (hasCon
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
 	r := &retrier{client: c, ctx: ctx, startAt: time.Now(), deadline: deadline}
-	defer func() {
-		if r.ticket != nil {
-			r.ticket.leave()
-		}
-	}()
+	defer r.leave()
 	for {
 		hasConflict, err := run(r)
 		if !hasConflict {
 			if r.ticket != nil && !errors.Is(err, ErrContention) {
 				r.ticket.shrinkBackoff()
+			}
+			if r.ticket != nil && err == nil {
+				r.ticket.recordSuccess(r.run.hasRewritten(r.ticket.queue))
 			}
 			return err
 		}
@@ -118,15 +123,38 @@ func (r *retrier) afterConflict() error {
 	if r.spareTime() <= 0 {
 		return contention("")
 	}
+	// The turn for a key that the run only reads does not keep it from conflicts on the keys that it writes.
+	if r.ticket != nil && (r.ticket.isDissolved() || len(failed.rewritten) > 0 && !failed.hasRewritten(r.ticket.queue)) {
+		r.leave()
+	}
 	if r.ticket == nil {
-		if err := r.awaitTurn(r.client.contention.join(contendedKey{r.client.keyspace, failed.smallestKey})); err != nil {
+		if err := r.awaitTurn(r.client.contention.join(contendedKey{r.client.keyspace, failed.contendedKey()})); err != nil {
 			return err
 		}
 	}
 	return r.backOff()
 }
 
-// awaitTurn waits until the ticket is admitted. A call that has no time to wait continues without a turn.
+func (r *retrier) leave() {
+	if r.ticket != nil {
+		r.ticket.leave()
+		r.ticket = nil
+	}
+}
+
+// contendedKey returns the key or prefix for which the call takes turns after a conflict. One that the run
+// has only read comes second, because unrelated calls may share it.
+func (run *runState) contendedKey() string {
+	if len(run.rewritten) > 0 {
+		return slices.Min(run.rewritten)
+	}
+	return run.smallestKey
+}
+
+func (run *runState) hasRewritten(q *keyQueue) bool { return slices.Contains(run.rewritten, q.key.key) }
+
+// awaitTurn waits until the ticket is admitted. A call continues without a turn if it has no time to wait,
+// or if the queue dissolves.
 func (r *retrier) awaitTurn(ticket *queueTicket) error {
 	if !ticket.isAdmitted() {
 		spare := r.spareTime()
@@ -144,7 +172,9 @@ func (r *retrier) awaitTurn(ticket *queueTicket) error {
 			return err
 		}
 	}
-	r.ticket = ticket
+	if r.ticket = ticket; ticket.isDissolved() {
+		r.leave()
+	}
 	return nil
 }
 
@@ -153,7 +183,7 @@ func (r *retrier) backOff() error {
 	if r.ticket == nil {
 		return nil
 	}
-	age := float64(time.Since(r.startAt)) / float64(r.deadline.Sub(r.startAt))
+	age := float64(time.Since(r.startAt)) / float64(r.timeout())
 	pause := time.Duration(rand.Float64() * float64(r.ticket.backoff()) * max(minPauseShare, 1-age/urgentAge))
 	var err error
 	if pause = min(pause, r.spareTime()); pause > 0 {
@@ -180,14 +210,18 @@ func (r *retrier) wait(limit time.Duration, done <-chan struct{}) error {
 // commitTime is the time that a commit needs after contention. It is capped at half the timeout, or else
 // a single request that spans a failover would rule out every further run.
 func (r *retrier) commitTime() time.Duration {
-	return max(minCommitTime, min(commitRequests*r.slowestRequest, r.deadline.Sub(r.startAt)/2))
+	floor := min(minCommitTime, r.timeout()/commitTimeDivisor)
+	return max(floor, min(commitRequests*r.slowestRequest, r.timeout()/2))
 }
 
 // spareTime is how long the call can wait. It keeps time for the reads too. Otherwise each call in an
 // overloaded queue would be admitted just in time to read, and none would commit.
 func (r *retrier) spareTime() time.Duration {
-	return time.Until(r.deadline) - r.commitTime() - max(minReadTime, r.slowestRequest)
+	readTime := max(min(minReadTime, r.timeout()/readTimeDivisor), r.slowestRequest)
+	return time.Until(r.deadline) - r.commitTime() - readTime
 }
+
+func (r *retrier) timeout() time.Duration { return r.deadline.Sub(r.startAt) }
 
 // contention returns [ErrContention], with the message of the last request if that has failed.
 func contention(lastFailure string) error {

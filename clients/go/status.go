@@ -43,6 +43,7 @@ func fromInfo(info *pb.ErrorInfo) *Error {
 		RetryAfter: fromMillis(info.GetRetryAfterMs()),
 		kind:       ErrUnavailable,
 		code:       info.GetCode(),
+		reason:     info.GetReason(),
 		transient:  true,
 		mayHaveRun: info.GetOutcomeUnknown(),
 	}

@@ -39,8 +39,9 @@ var errConflict = errors.New("holdfast: a key has changed since it was read; the
 // that, f runs again, so it should have no other effects. If f returns an error, nothing is written.
 // Reads and writes together are limited to 128, and a prefix counts as one.
 //
-// After a conflict, the calls of this client take turns for the key. Against other clients, a call pauses
-// for a random time, which shrinks as the call gets older.
+// After a conflict, the calls of this client take turns for the key, until four in a row have only read it.
+// A call that f makes on its own goroutine shares the turn. Against other clients, a call pauses for a
+// random time, which shrinks as the call gets older.
 //
 // The deadline of ctx, or else the client's timeout, covers all runs. If conflicts leave too little time
 // for a commit, the error is [ErrContention]. After [ErrOutcomeUnknown], the writes were applied once or
@@ -66,6 +67,9 @@ func (c *Client) transact(ctx context.Context, f func(*Transaction) error, guard
 			_, err = tx.send(tx.writes.ops(), guard...)
 		}
 		hasConflict := tx.err == errConflict
+		if hasConflict || r.ticket != nil {
+			r.run.rewritten = tx.reads.writtenBy(&tx.writes)
+		}
 		tx.err = &Error{kind: ErrClosed, Message: "the transaction was used after its function had returned"}
 		return hasConflict, err
 	})

@@ -53,7 +53,8 @@ func (tx *Transaction) loadPrefix(prefix string) error {
 	results, err := tx.send([]Op{OpGetPrefix(prefix, 0)})
 	page := head(results)
 	// Large values can exceed the limit of a transaction's results, which a scan does not have.
-	if errors.Is(err, ErrTooLarge) {
+	var e *Error
+	if errors.As(err, &e) && (e.kind == ErrTooLarge || e.reason == "RESULT_TOO_LARGE") {
 		page.More = true
 	} else if err != nil {
 		return err
@@ -95,7 +96,11 @@ func (tx *Transaction) scanRest(prefix string, entries []Entry) ([]Entry, error)
 	}
 	r := tx.retrier
 	for entry, err := range r.client.Scan(r.ctx, scan) {
-		if err != nil {
+		// The revision of the earlier pages is gone, and the next run starts at a newer one.
+		if errors.Is(err, ErrCompacted) {
+			tx.err = errConflict
+			return nil, tx.err
+		} else if err != nil {
 			return nil, r.classify(err)
 		}
 		if entry.Key != repeated {
@@ -113,6 +118,21 @@ func (s *readSet) hasScanned(key string) bool {
 }
 
 func (s *readSet) count() int { return len(s.keys) + len(s.prefixes) }
+
+// writtenBy returns the keys and prefixes that writes change.
+func (s *readSet) writtenBy(writes *writeSet) (written []string) {
+	for _, key := range s.keys {
+		if _, isWritten := writes.lookup(key); isWritten {
+			written = append(written, key)
+		}
+	}
+	for _, p := range s.prefixes {
+		if writes.touches(p.prefix) {
+			written = append(written, p.prefix)
+		}
+	}
+	return written
+}
 
 // compares returns the conditions that nothing has changed since it was read.
 func (s *readSet) compares() (compares []Compare) {

@@ -27,6 +27,13 @@ func (s *writeSet) hasDeleted(key string) bool {
 	return slices.ContainsFunc(s.prefixes, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
 }
 
+// touches reports whether any key with the prefix is written or deleted.
+func (s *writeSet) touches(prefix string) bool {
+	isUnder := func(key string) bool { return strings.HasPrefix(key, prefix) }
+	return s.hasDeleted(prefix) || slices.ContainsFunc(s.prefixes, isUnder) ||
+		slices.ContainsFunc(s.keys, func(op Op) bool { return isUnder(op.key) })
+}
+
 // set replaces an earlier write of the same key.
 func (s *writeSet) set(op Op) {
 	switch i := s.indexOf(op.key); {

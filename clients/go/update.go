@@ -56,6 +56,7 @@ func (c *Client) Update(
 		if value, err = f(old.Value); err != nil {
 			return false, err
 		}
+		r.run.rewritten = []string{key}
 		err = r.commit(func() error {
 			_, err := c.Put(r.ctx, key, value, slices.Concat(put, guard)...)
 			return err
