@@ -106,6 +106,45 @@ def test_server_that_refuses_the_compare_gets_only_scans(fake, client, gate, cod
     assert len(fake.requests["Kv/Txn"]) == 1
 
 
+def test_idle_confirmation_notices_a_change_without_an_event(fake, client, gate, monkeypatch):
+    monkeypatch.setattr("holdfast._mirror._IDLE_CONFIRMATION_INTERVAL", 0.01)
+    scanned = gate()
+    fake.streams += [scan(1), [CREATED, gate().wait], [scanned.wait, *scan(2)]]
+    fake.faults["Kv/Txn"] += [lambda run, _: run()] * 2 + [differs()]
+    with client.follow("p/") as states:
+        next(states)
+        until(lambda: states.poll(0) is None and len(fake.requests["Kv/Scan"]) == 2)
+        assert states.status.outdated
+        scanned.set()
+        assert revision_of(states.poll(30)) == 2
+    assert len(fake.requests["Kv/Txn"]) == 3
+
+
+def test_failed_idle_confirmation_is_reported_and_repeats_no_state(fake, client, gate, monkeypatch):
+    monkeypatch.setattr("holdfast._mirror._IDLE_CONFIRMATION_INTERVAL", 0.01)
+    scanned = gate()
+    fake.streams += [scan(1), [CREATED, gate().wait], [scanned.wait, *scan(1)]]
+    fake.streams.append([CREATED, put(2), gate().wait])
+    fake.faults["Kv/Txn"].append(refuse("OVERLOADED", retry_after_ms=60_000))
+    with client.follow("p/") as states:
+        next(states)
+        until(lambda: states.poll(0) is None and states.status.error)
+        assert states.status.outdated and isinstance(states.status.error, holdfast.Overloaded)
+        scanned.set()
+        assert revision_of(next(states)) == 2
+
+
+def test_refused_idle_confirmation_is_not_repeated(fake, client, gate, monkeypatch):
+    monkeypatch.setattr("holdfast._mirror._IDLE_CONFIRMATION_INTERVAL", 0.01)
+    fake.streams += [scan(1), [CREATED, gate().wait]] * 2
+    fake.faults["Kv/Txn"].append(refuse("MALFORMED"))
+    with client.follow("p/") as states:
+        next(states)
+        until(lambda: states.poll(0) is None and len(fake.requests["Kv/Watch"]) == 2)
+        assert states.poll(0.3) is None and not states.status.outdated
+    assert (len(fake.requests["Kv/Txn"]), len(fake.requests["Kv/Scan"])) == (1, 2)
+
+
 def test_poll_times_out_during_a_request_and_the_next_one_gets_its_state(fake, client, gate):
     scanned, confirmed = gate(), gate()
     fake.streams += [[scanned.wait, *scan(1)], [CREATED, put(2), gate().wait]]

@@ -20,8 +20,8 @@ from .errors import Closed, Compacted, Error, Overloaded, Unavailable, WrongClus
 # never return a state at once.
 _REFRESH_WAIT_MIN = 0.25
 _CLOSED_CHECK_INTERVAL = 0.25
-# A watch that takes longer than this to start makes the view suspect.
-_WATCH_START_MAX = 1.0
+# The view is suspect if starting its watch, or confirming it while idle, takes longer than this.
+_REFRESH_DURATION_MAX = 1.0
 _CURRENT = FollowStatus(outdated=False, since=None, error=None)
 
 
@@ -60,8 +60,9 @@ class FollowFeed(Feed):
         if status.outdated or refresh is None:
             return status
         error = refresh.outcome if isinstance(refresh.outcome, Error) else None
-        is_slow = time.time() - refresh.started_at > _WATCH_START_MAX
-        if error or (is_slow and not refresh.finished.is_set()):
+        is_slow = time.time() - refresh.started_at > _REFRESH_DURATION_MAX
+        has_changed = self._mirror.is_refuted or isinstance(refresh.outcome, list)
+        if error or has_changed or (is_slow and not refresh.finished.is_set()):
             return FollowStatus(outdated=True, since=refresh.started_at, error=error)
         return status
 
@@ -99,9 +100,11 @@ class FollowFeed(Feed):
 
     async def _needs_refresh(self, deadline: float) -> bool:
         if self._mirror.is_watching and not self._status.outdated:
-            if not await self._mirror.wait(max(deadline - _clock.now(), 0)):
+            confirm_at = self._mirror.confirm_at
+            if await self._mirror.wait(max(min(deadline, confirm_at) - _clock.now(), 0)):
+                self._mark_outdated(self._mirror.interruption)
+            elif _clock.now() < confirm_at:
                 return False
-            self._mark_outdated(self._mirror.interruption)
         self._check_open()
         return True
 

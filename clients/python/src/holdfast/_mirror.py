@@ -27,6 +27,8 @@ from .v1 import kv_pb2 as kv
 
 _STATE_INTERVAL_MIN = 0.1
 _CONFIRMATIONS_MAX = 3
+# A watch can stay open while one of its ranges no longer delivers, so idle copies are confirmed.
+_IDLE_CONFIRMATION_INTERVAL = 10.0
 # The time for which events are awaited after a failed confirmation, and collected before one.
 _EVENT_WAIT = 0.05
 # A stream reads only one response ahead, so even one that has arrived takes a moment.
@@ -48,6 +50,10 @@ class Mirror:
         self._has_changed = True
         self._can_confirm = True
         self._is_closed = False
+        self.confirm_at = math.inf
+        """The time from which `refresh` confirms the copy even without an event."""
+        self.is_refuted = False
+        """Whether the copy has failed a confirmation, and has not become a state since."""
         self.interruption: Error | None = None
         """The reason why the watch has broken, until the copy is confirmed again."""
 
@@ -64,15 +70,17 @@ class Mirror:
             raise
 
     async def refresh(self, *, is_outdated: bool) -> list[Entry] | None:
-        """Starts the watch if necessary. If `is_outdated`, returns the state unless it is the same.
+        """Starts the watch if necessary, and returns the state unless it is the same.
 
-        After an error, the next call scans.
+        It looks for a state only if `is_outdated`, or from `confirm_at` on. After an error, the
+        next call scans.
         """
         try:
             if self._token and not self.is_watching:
                 create = kv.WatchCreate(key=self._prefix, prefix=True, resume_token=self._token)
                 self._watch = await _watch.start(self._context, create, None)
-            return await self._next_state() if is_outdated else None
+            is_due = is_outdated or _clock.now() >= self.confirm_at
+            return await self._next_state() if is_due else None
         except Error as error:
             self._reset(error)
             raise
@@ -94,8 +102,10 @@ class Mirror:
             await self._context.transport.closed.wait(pause)
         if not await self._catch_up():
             await self._scan()
-        self.interruption = None
+        self.interruption, self.is_refuted = None, False
         self._next_state_at = _clock.now() + _STATE_INTERVAL_MIN
+        can_confirm = self._can_confirm and self._digest.keys <= limits.DIGEST_KEYS_MAX
+        self.confirm_at = _clock.now() + _IDLE_CONFIRMATION_INTERVAL if can_confirm else math.inf
         if not self._has_changed:
             return None
         self._has_changed = False
@@ -156,6 +166,7 @@ class Mirror:
         except (Invalid, FailedPrecondition, TooLarge, Unimplemented):
             self._can_confirm = False
             return False
+        self.is_refuted = not response.succeeded
         return response.succeeded
 
     async def _scan(self) -> None:
