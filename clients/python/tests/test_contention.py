@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import itertools
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -98,6 +99,33 @@ def test_callers_that_read_in_different_orders_share_a_queue(db, name):
     assert len(runs) < 2.5 * 160
 
 
+@pytest.mark.parametrize(("own_read", "serial_runs"), [("get", 0), ("scan", 0), (None, 4)])
+def test_change_of_a_shared_key_does_not_serialize_its_readers(db, name, own_read, serial_runs):
+    def call(number):
+        def function(tx):
+            tx.get(f"{name}/config")
+            if own_read:
+                getattr(tx, own_read)(key if own_read == "get" else key[:-1])
+            tx.put(key, "")
+            if (run := next(runs)) < callers:
+                first.wait()
+            elif run < callers + serial_runs:
+                # A conflict that arrives after the queue has dissolved would start another.
+                time.sleep(0.2)
+            else:
+                second.wait()
+
+        key = f"{name}/user/{number}/k"
+        db.transact(function)
+
+    callers, runs = 20, itertools.count()
+    first = threading.Barrier(callers, lambda: db.put(f"{name}/config", ""), timeout=10)
+    second = threading.Barrier(callers - serial_runs, timeout=10)
+    with ThreadPoolExecutor(callers) as pool:
+        list(pool.map(call, range(callers)))
+    assert next(runs) == 2 * callers
+
+
 def test_slow_function_lets_the_others_pass_one_at_a_time(fake, client):
     def function(_):
         assert running.acquire(blocking=False)
@@ -179,6 +207,20 @@ def test_only_an_uncontended_commit_starts_without_a_reserve(
         client.update("k", function, timeout=60)
     assert has_conflict == (len(fake.requests["Kv/Get"]) == 2)
     assert not has_conflict or len(fake.requests["Kv/Put"]) == 2
+
+
+@pytest.mark.parametrize(("timeout", "request_time"), [(0.1, 0), (60, 20)])
+def test_reserve_leaves_time_for_a_second_run(fake, client, monkeypatch, timeout, request_time):
+    def slow_read(run, _):
+        now[0] += request_time + 0.001
+        return run()
+
+    client.put("k", "warm")
+    now = [_clock.now()]
+    monkeypatch.setattr(_clock, "now", lambda: now[0])
+    fake.faults["Kv/Get"].append(slow_read)
+    fake.faults["Kv/Put"].append(conflict)
+    assert client.update("k", add_one, timeout=timeout) == b"1"
 
 
 @pytest.mark.parametrize("has_conflict", [False, True])

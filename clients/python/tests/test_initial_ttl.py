@@ -59,6 +59,32 @@ def test_ttl_of_an_increment_replaces_the_expiry(db, name, write):
     assert db.get(name).expires_at > created.expires_at + 5000
 
 
+@pytest.mark.parametrize("write", INCREMENTS)
+def test_increment_with_a_ttl_keeps_the_lease(db, name, write):
+    with db.lease(name, ttl=60) as lease:
+        db.put(name, "1", lease=lease)
+        assert INCREMENTS[write](db, name, ttl=600) == 2
+        assert db.get(name).lease_id == lease.id
+
+
+@pytest.mark.parametrize(
+    "run",
+    [
+        ["put lease", "add ttl"],
+        ["put keep", "add ttl"],
+        ["put initial", "add ttl"],
+        ["add ttl", "put keep"],
+    ],
+)
+def test_put_that_would_need_a_ttl_and_a_lease_is_refused(db, name, run):
+    with db.lease(name, ttl=60) as lease:
+        steps = STEPS | {"put lease": lambda tx, key: tx.put(key, "1", lease=lease)}
+        db.put(name, "7", lease=lease)
+        with pytest.raises(holdfast.Invalid, match="has a lease"):
+            db.transact(lambda tx: [steps[step](tx, name) for step in run])
+        assert (db.get(name).value, db.get(name).lease_id) == (b"7", lease.id)
+
+
 @pytest.mark.parametrize("exists", [False, True])
 @pytest.mark.parametrize("first", STEPS)
 def test_writes_of_one_run_act_as_they_would_one_by_one(db, name, exists, first):

@@ -83,6 +83,14 @@ def test_scan_has_all_pages_in_order(wide, name, count):
     wide.delete_prefix(name)
 
 
+def test_scan_may_exceed_the_size_of_a_transaction(db, name):
+    prefix = f"{{{name}}}"
+    for number in range(20):
+        db.put(f"{prefix}{number}", bytes(1 << 20))
+    assert db.transact(lambda tx: len(tx.scan(prefix))) == 20
+    db.delete_prefix(prefix)
+
+
 def test_function_replaces_a_prefix_and_reads_its_writes(either_wide, wide, name):
     def function(tx):
         tx.put(f"{name}/dropped", "")

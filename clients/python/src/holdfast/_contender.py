@@ -3,7 +3,7 @@
 import contextlib
 import contextvars
 import random
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import TypeVar
 
 from . import _clock
@@ -20,6 +20,10 @@ _REQUEST_MIN = 0.02
 # Under contention, a commit needs at least this time, and this multiple of the slowest request.
 _RESERVE_MIN = 0.1
 _RESERVE_REQUESTS = 4
+# Each is capped at a share of the timeout. Otherwise a short timeout, or one request that spans a
+# failover, would rule out every further run.
+_RESERVE_MIN_SHARE = 0.25
+_RESERVE_REQUESTS_SHARE = 0.5
 _STALL_MAX = 1.0
 # Pauses shrink to this share of the window, which they reach after this share of the timeout.
 _PAUSE_SHARE_MIN = 0.05
@@ -50,9 +54,7 @@ class Contender:
         self._token = _enclosing.set((*self._outer, self))
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if kind is None and self._queue is not None:
-            self._queue.narrow()
+    def __exit__(self, *_: object) -> None:
         self._leave()
         # The garbage collector closes an abandoned coroutine in another context.
         with contextlib.suppress(ValueError):
@@ -61,26 +63,42 @@ class Contender:
     async def before_read(self, keys: Iterable[bytes], *, is_first: bool) -> None:
         """Waits for a turn if one of `keys` is contended.
 
-        A smaller key replaces the present turn, so that calls meet in one queue even if they read
-        in different orders.
+        A queue of a lower rank replaces the present one, so that calls meet in one queue even if
+        they read in different orders.
         """
         keyspace = self._context.keyspace
-        contended = (key for key in keys if self._turns.is_contended((keyspace, key)))
-        key = min(contended, default=None)
-        if key is not None and self._prefers(key):
-            await self._take_turn(key)
+        queues = (self._turns.find((keyspace, key)) for key in keys)
+        rank = min((queue.rank for queue in queues if queue), default=None)
+        if rank is not None and self._prefers(rank):
+            await self._take_turn(rank[1], is_writer=False)
             if is_first:
                 await self._pause()
 
-    async def after_conflict(self, key: bytes) -> None:
-        """Waits until the next run may start. `key` is the smallest that this run has read."""
+    async def after_conflict(self, read: Collection[bytes], rewritten: Collection[bytes]) -> None:
+        """Waits until the next run may start.
+
+        `read` has the keys and prefixes that this run has read, and `rewritten` those of them that
+        it has also written.
+        """
         self._has_contended = True
         if self._queue is not None and self._run_started_at is not None:
             self._queue.widen(_clock.now() - self._run_started_at)
         self._check_reserve()
-        if self._prefers(key):
-            await self._take_turn(key)
+        if self._queue is not None and self._queue.name[1] in rewritten:
+            self._queue.has_writers = True
+        key = min(rewritten or read, default=b"")
+        if self._prefers((not rewritten, key)):
+            await self._take_turn(key, is_writer=bool(rewritten))
         await self._pause()
+
+    def after_success(self, rewritten: Collection[bytes]) -> None:
+        if (queue := self._queue) is None or self._context.transport.is_inherited:
+            return
+        queue.narrow()
+        has_written = queue.name[1] in rewritten
+        # A nested read says nothing about its caller, which may still write the key.
+        if has_written or self._ticket is not None:
+            self._turns.record_success(queue, has_written=has_written)
 
     async def read(self, send: Callable[[float], Awaitable[T]]) -> T:
         """Calls `send` with the time that is left."""
@@ -106,20 +124,21 @@ class Contender:
         finally:
             self._slowest_request = max(self._slowest_request, _clock.now() - started_at)
 
-    def _prefers(self, key: bytes) -> bool:
-        return self._queue is None or key < self._queue.name[1]
+    def _prefers(self, rank: tuple[bool, bytes]) -> bool:
+        return self._queue is None or self._queue.is_dissolved or rank < self._queue.rank
 
-    async def _take_turn(self, key: bytes) -> None:
+    async def _take_turn(self, key: bytes, *, is_writer: bool) -> None:
         self._context.transport.check_usable()
         self._leave()
         name = (self._context.keyspace, key)
         for outer in self._outer:
-            if outer._turns is self._turns and (shared := outer._queue) and shared.name == name:
+            shared = outer._queue if outer._turns is self._turns else None
+            if shared and shared.name == name and not shared.is_dissolved:
                 # The function that has made this call cannot return its turn before this returns.
                 self._queue = shared
                 return
         ticket = self._ticket = self._context.runtime.signal()
-        queue = self._queue = self._turns.join(name, ticket)
+        queue = self._queue = self._turns.join(name, ticket, is_writer=is_writer)
         try:
             await self._wait(queue, ticket)
         except BaseException:
@@ -139,7 +158,7 @@ class Contender:
 
     async def _pause(self) -> None:
         """Starts a run. An old call pauses less than a young one, so it tries more often."""
-        if self._queue is None:
+        if self._queue is None or self._queue.is_dissolved:
             return
         age = self._timeout - (self._deadline - _clock.now())
         share = max(_PAUSE_SHARE_MIN, 1 - age / (_AGING_SHARE * self._timeout))
@@ -158,7 +177,11 @@ class Contender:
             ticket.set()
 
     def _spare_time(self) -> float:
-        reserve = max(_RESERVE_MIN, _RESERVE_REQUESTS * self._slowest_request)
+        reserve = max(
+            _REQUEST_MIN,
+            min(_RESERVE_MIN, _RESERVE_MIN_SHARE * self._timeout),
+            min(_RESERVE_REQUESTS * self._slowest_request, _RESERVE_REQUESTS_SHARE * self._timeout),
+        )
         return self._deadline - _clock.now() - reserve
 
     def _check_reserve(self) -> None:

@@ -133,7 +133,10 @@ def _error(info: common.ErrorInfo) -> errors.Error:
         return errors.QuotaUsedUp(info.message)
     if info.code == common.ERROR_CODE_OUTCOME_UNKNOWN and info.deadline_passed:
         return errors.Deadline(info.message)
-    return _ERRORS.get(info.code, errors.Internal)(info.message)
+    error = _ERRORS.get(info.code, errors.Internal)(info.message)
+    if isinstance(error, errors.Invalid):
+        error._reason = info.reason
+    return error
 
 
 def _info(status: bytes) -> common.ErrorInfo | None:

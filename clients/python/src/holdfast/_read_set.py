@@ -26,8 +26,18 @@ class ReadSet:
     def has_prefix(self, prefix: bytes) -> bool:
         return prefix.startswith(tuple(self._prefixes))
 
+    def single_keys(self) -> list[bytes]:
+        """Returns the keys that were read one by one."""
+        return list(self._keys)
+
+    def prefixes(self) -> list[bytes]:
+        return list(self._prefixes)
+
+    def entry(self, key: bytes) -> Entry | None:
+        return self._keys.get(key) or self._scanned.get(key)
+
     def value(self, key: bytes) -> bytes | None:
-        entry = self._keys.get(key) or self._scanned.get(key)
+        entry = self.entry(key)
         return entry.value if entry else None
 
     def values(self, prefix: bytes) -> dict[bytes, bytes]:

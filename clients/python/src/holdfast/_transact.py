@@ -19,7 +19,7 @@ from ._operations import Get, GetPrefix, Increment, Put, Step
 from ._read_set import ReadSet
 from ._types import Data, Entry, Result, TxnResult
 from ._write_set import INT64, WriteSet
-from .errors import Closed, Compacted, ConditionFailed, NotANumber, TooLarge
+from .errors import Closed, Compacted, ConditionFailed, Invalid, NotANumber, TooLarge
 from .v1 import kv_pb2 as kv
 
 T = TypeVar("T")
@@ -60,16 +60,7 @@ class Transaction:
         self._context.runtime.check_caller()
         self._check_usable()
         wanted = limits.keys(keys)
-        await self._reading.acquire(math.inf)
-        try:
-            self._check_usable()
-            if missing := [key for key in dict.fromkeys(wanted) if not self._knows(key)]:
-                await self._before_read(missing)
-                results = await self._read(self._reads, [Get(key) for key in missing])
-                for key, result in zip(missing, results, strict=True):
-                    self._reads.add_key(key, result.entry)
-        finally:
-            self._reading.release()
+        await self._load(wanted, self._knows)
         return [(self._writes if self._writes.has_key(k) else self._reads).value(k) for k in wanted]
 
     async def scan(self, prefix: Data) -> dict[bytes, bytes]:
@@ -113,13 +104,13 @@ class Transaction:
         if keep_expiry or initial_ttl is not None:
             # Merging with an earlier write would hide invalid options from the commit.
             encode.put(step)
-        self._writes.put(key, value, step, len(self._reads))
+        self._writes.put(key, value, step, self._reads)
 
     def delete(self, key: Data) -> None:
         """Deletes `key` if it exists."""
         key = limits.key(key)
         self._check_usable()
-        self._writes.delete(key, len(self._reads))
+        self._writes.delete(key, self._reads)
 
     def delete_prefix(self, prefix: Data) -> None:
         """Deletes the keys with `prefix`, which must not be empty. Later puts replace them.
@@ -128,7 +119,7 @@ class Transaction:
         """
         prefix = limits.key(prefix, "prefix")
         self._check_usable()
-        self._writes.delete_prefix(prefix, len(self._reads))
+        self._writes.delete_prefix(prefix, self._reads)
 
     async def increment(
         self,
@@ -140,18 +131,39 @@ class Transaction:
     ) -> int:
         """Reads the decimal number at `key`, or 0, adds `delta`, and returns the sum.
 
-        The TTLs are those of `Client.increment`.
+        The TTLs are those of `Client.increment`, and the key keeps its lease. A run cannot both put
+        a key that has a lease and increment it with `ttl`; that raises `Invalid`.
         """
         key = limits.key(key)
         step = Increment(key, delta, ttl=ttl, initial_ttl=initial_ttl)
         encode.increment(step)
         old = await self.get(key)
+        if ttl is not None and self._writes.keeps_expiry(key):
+            await self._load([key], lambda key: self._reads.has_key(key))
+            old = await self.get(key)
         total = _number(old) + delta
-        self._writes.increment(key, total, step, old is not None, len(self._reads))
+        self._writes.increment(key, total, step, old is not None, self._reads)
         return total
 
     def _knows(self, key: bytes) -> bool:
         return self._writes.has_key(key) or self._reads.has_key(key)
+
+    def _rewritten(self) -> list[bytes]:
+        """Returns the keys and scanned prefixes that this run has both read and written."""
+        keys = filter(self._writes.has_key, self._reads.single_keys())
+        return [*keys, *filter(self._writes.touches, self._reads.prefixes())]
+
+    async def _load(self, keys: list[bytes], is_known: Callable[[bytes], bool]) -> None:
+        await self._reading.acquire(math.inf)
+        try:
+            self._check_usable()
+            if missing := [key for key in dict.fromkeys(keys) if not is_known(key)]:
+                await self._before_read(missing)
+                results = await self._read(self._reads, [Get(key) for key in missing])
+                for key, result in zip(missing, results, strict=True):
+                    self._reads.add_key(key, result.entry)
+        finally:
+            self._reading.release()
 
     async def _before_read(self, keys: list[bytes]) -> None:
         self._requested.append(min(keys))
@@ -160,10 +172,16 @@ class Transaction:
 
     async def _scan(self, prefix: bytes) -> ReadSet:
         """Returns the reads with the keys of `prefix`, once all are known to show one moment."""
-        [page] = await self._read(self._reads, [GetPrefix(prefix)])
-        entries = list(page.entries)
+        try:
+            [page] = await self._read(self._reads, [GetPrefix(prefix)])
+            entries, has_more = list(page.entries), page.more
+        except (Invalid, TooLarge) as error:
+            # Large values can exceed the limit of a transaction's results, which a scan lacks.
+            if isinstance(error, Invalid) and error._reason != "RESULT_TOO_LARGE":
+                raise
+            entries, has_more = [], True
         keys_max = limits.DIGEST_KEYS_MAX - self._reads.count_outside(prefix)
-        if page.more:
+        if has_more:
             await self._scan_rest(prefix, entries, keys_max)
         if len(entries) > keys_max:
             raise TooLarge(
@@ -173,7 +191,7 @@ class Transaction:
             )
         self._require(self._reads.agrees_with(prefix, entries))
         reads = self._reads.with_prefix(prefix, entries)
-        if page.more:
+        if has_more:
             await self._read(reads, [])
         return reads
 
@@ -246,8 +264,9 @@ async def transact(
             finally:
                 transaction._is_finished = True
             if await transaction._commit():
+                contender.after_success(transaction._rewritten())
                 return result
-            await contender.after_conflict(min(transaction._requested, default=b""))
+            await contender.after_conflict(transaction._requested, transaction._rewritten())
 
 
 async def update(
@@ -276,8 +295,9 @@ async def update(
             except ConditionFailed:
                 pass
             else:
+                contender.after_success([key])
                 return value
-            await contender.after_conflict(key)
+            await contender.after_conflict([key], [key])
 
 
 def _replacement(key: bytes, value: bytes, read: kv.GetResponse, initial_ttl: float | None) -> Put:

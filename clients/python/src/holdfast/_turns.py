@@ -4,6 +4,9 @@ A caller has the *turn* from when the queue admits it until it returns. Turns on
 and no guarantee depends on them. So a queue that has stalled admits its next caller although the
 previous one has not returned. It admits only one, because all at once would conflict again.
 
+Callers that only read the key do not conflict with each other. So if only such callers have the
+turn, the queue *dissolves*: it admits all waiters, and later callers do not find it.
+
 The *window* of a queue is the longest pause before a run. It grows with the conflicts that turns
 cannot avoid, which are those with other clients.
 """
@@ -20,8 +23,9 @@ Name = tuple[str, bytes]
 
 _QUEUES_MAX = 1024
 _WINDOW_MIN = 0.001
-_WINDOW_MAX = 1.0
+_WINDOW_MAX = 4.0
 _IDLE_MAX = 2.0
+_READ_ONLY_TURNS_MAX = 4
 
 
 @dataclass(eq=False)
@@ -33,6 +37,19 @@ class TurnQueue:
     holder: Signal | None = None
     """The caller that was admitted last, until it returns."""
     waiters: OrderedDict[Signal, None] = field(default_factory=OrderedDict)
+    has_writers: bool = False
+    """Whether a run that has read and written the key has had a conflict."""
+    read_only_turns: int = 0
+    """The number of successes since the last one that wrote the key."""
+
+    @property
+    def is_dissolved(self) -> bool:
+        return self.read_only_turns >= _READ_ONLY_TURNS_MAX
+
+    @property
+    def rank(self) -> tuple[bool, bytes]:
+        """Callers prefer the lowest. Unrelated callers may share a key that they only read."""
+        return not self.has_writers, self.name[1]
 
     def widen(self, run_duration: float) -> None:
         self.window = min(_WINDOW_MAX, max(2 * self.window, run_duration))
@@ -53,14 +70,15 @@ class Turns:
         # Threads share the queues, and a signal handler may reenter.
         self._mutex = threading.RLock()
 
-    def is_contended(self, name: Name) -> bool:
+    def find(self, name: Name) -> TurnQueue | None:
         queue = self._queues.get(name)
-        return queue is not None and not queue.is_obsolete(_clock.now())
+        return None if queue is None or queue.is_obsolete(_clock.now()) else queue
 
-    def join(self, name: Name, caller: Signal) -> TurnQueue:
+    def join(self, name: Name, caller: Signal, *, is_writer: bool) -> TurnQueue:
         """Adds `caller` to the queue of `name`. `leave` must follow."""
         with self._mutex:
-            queue = self._queues[name] if self.is_contended(name) else self._create(name)
+            queue = self.find(name) or self._create(name)
+            queue.has_writers |= is_writer
             queue.waiters[caller] = None
             if queue.holder is None:
                 _advance(queue)
@@ -70,6 +88,16 @@ class Turns:
         with self._mutex:
             if queue.waiters and _clock.now() - queue.advanced_at >= patience:
                 _advance(queue)
+
+    def record_success(self, queue: TurnQueue, *, has_written: bool) -> None:
+        """Counts a success of a caller with the turn, and dissolves the queue at the limit."""
+        with self._mutex:
+            if not queue.is_dissolved:
+                queue.read_only_turns = 0 if has_written else queue.read_only_turns + 1
+            if queue.is_dissolved:
+                self._drop(queue)
+                while queue.waiters:
+                    _advance(queue)
 
     def leave(self, queue: TurnQueue, caller: Signal) -> None:
         with self._mutex:
@@ -90,7 +118,11 @@ class Turns:
         return queue
 
     def _drop_if_obsolete(self, queue: TurnQueue) -> None:
-        if queue.is_obsolete(_clock.now()) and self._queues.get(queue.name) is queue:
+        if queue.is_obsolete(_clock.now()):
+            self._drop(queue)
+
+    def _drop(self, queue: TurnQueue) -> None:
+        if self._queues.get(queue.name) is queue:
             del self._queues[queue.name]
 
 

@@ -32,6 +32,9 @@ class ConditionFailed(Error):
 class Invalid(Error):
     """An argument is missing or invalid."""
 
+    # The server's identifier of the error, if it has one.
+    _reason = ""
+
 
 class TooLarge(Error):
     """A size or count exceeds `limit`."""
