@@ -125,8 +125,9 @@ impl PrefixScan {
                 let page = page.ok_or_else(|| Error::Malformed("no result for a prefix".into()))?;
                 (page.entries, page.more)
             }
-            // The values of a tagged prefix do not fit into one response.
-            Err(Error::TooLarge { .. }) => (Vec::new(), true),
+            // The values of a tagged prefix do not fit into one response. If there is another
+            // cause, the later requests fail too.
+            Err(Error::TooLarge { .. } | Error::Invalid(_)) => (Vec::new(), true),
             Err(error) => return Err(error),
         };
         if more {

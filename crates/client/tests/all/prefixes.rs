@@ -189,7 +189,7 @@ async fn conditions_on_a_prefix_hold_until_it_changes() {
 #[tokio::test(start_paused = true)]
 async fn scan_survives_large_values_and_a_compaction() {
     let (store, cluster) = Store::start_with(|_, call, before| match call {
-        Call::Txn(txn) if !txn.success.is_empty() => Some(refusal(ErrorCode::TooLarge, 0)),
+        Call::Txn(txn) if !txn.success.is_empty() => Some(refusal(ErrorCode::Invalid, 0)),
         Call::Scan(_) if before == 0 => Some(refusal(ErrorCode::Compacted, 0)),
         _ => None,
     })

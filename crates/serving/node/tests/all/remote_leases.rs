@@ -117,3 +117,14 @@ async fn cluster_at_version_6_explains_why_a_key_cannot_join_a_remote_lease() {
     assert_eq!(caller.revoke(lease).await.unwrap(), 1);
     node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn untagged_keys_in_the_range_of_their_lease_count_once() {
+    let node = Running::at_version(NEWEST).await;
+    let caller = Caller::new(&node, "default").await;
+    let lease = caller.grant("a", HOUR_MS).await;
+    let puts = (0..40).map(|number| Operation::Put(leased(&format!("k/{number}"), lease)));
+    caller.txn([], puts).await.unwrap();
+    assert_eq!(caller.revoke(lease).await.unwrap(), 40);
+    node.stop().await;
+}

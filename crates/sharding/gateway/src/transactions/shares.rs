@@ -117,7 +117,7 @@ pub(super) fn divide(
     allows_remote_leases: bool,
 ) -> Result<Vec<RangeShare>, ApiError> {
     let name = &map.keyspace_with_id(keyspace).ok_or_else(|| no_keyspace(keyspace))?.name;
-    let range_at = |at| ranges_in(map, name, Some(at));
+    let range_at = |at| ranges_in(map, name, Some(at)).map(|found| found[0].range);
     let is_remote = |put: &Put| {
         let lease = LeaseId(put.lease);
         Ok::<_, ApiError>(
