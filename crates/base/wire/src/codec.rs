@@ -255,6 +255,7 @@ mod tests {
             lease_id: 1,
             return_previous: true,
             keep_expiry: true,
+            initial_ttl_ms: 1,
         };
         let operation = Some(batch_write_item::Operation::Put(put));
         let item = BatchWriteItem { operation, condition, seq: 1 };
