@@ -54,7 +54,7 @@ pub(crate) struct Contender {
 #[derive(Debug)]
 struct Turn {
     ticket: QueueTicket,
-    /// When the current run began, or `None` if it had read keys before it got the turn.
+    /// The start of the current run, or `None` if it had read keys before it got the turn.
     run_began: Option<Duration>,
 }
 

@@ -42,7 +42,7 @@ pub(crate) struct Queues(Mutex<Table>);
 struct Table {
     queues: BTreeMap<Name, Queue>,
     next_id: u64,
-    /// When the expired queues are removed next.
+    /// The time of the next removal of expired queues.
     sweep: Option<Deadline>,
 }
 
@@ -60,7 +60,7 @@ struct Queue {
     window: Duration,
     /// The number of calls in a row that have succeeded without writing the key.
     readers: u32,
-    /// When the queue expires if it has no tickets.
+    /// The end of the queue if it has no tickets.
     expiry: Deadline,
 }
 

@@ -55,7 +55,7 @@ struct Mirror {
     watch: Watch,
     /// Whether events were applied since the last confirmation or scan.
     has_changed: bool,
-    /// When it is confirmed again, unless it changes.
+    /// The time of its next confirmation, unless it changes.
     idle_check: Deadline,
     status: FollowStatus,
 }

@@ -1,4 +1,4 @@
-//! What one run of a transaction has read, and the conditions under which that is still current.
+//! The reads of one run of a transaction, and the conditions under which they are still current.
 //!
 //! A *digest* is a hash of the keys and revisions under a prefix.
 
@@ -149,9 +149,7 @@ impl PrefixScan {
             return Err(Error::TooLarge { message, bound: DIGEST_KEYS_MAX });
         }
         // The pages were read at different moments.
-        if more
-            && !unchanged.when(Compare::prefix_unchanged(prefix, &entries)).await?.succeeded
-        {
+        if more && !unchanged.when(Compare::prefix_unchanged(prefix, &entries)).await?.succeeded {
             return Ok(None);
         }
         Ok(Some(entries))

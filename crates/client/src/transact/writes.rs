@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::expiry::check_ttl;
 use crate::operation::Operation;
 
-/// What a write does to the expiry of its key.
+/// The effect of a write on the expiry of its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Expiry {
     Never,
@@ -148,7 +148,10 @@ impl Writes {
                 Write::ExpiringIncrement { delta: add(Some(delta))?, sum, ttl }
             }
             (Expiry::Ttl(ttl), earlier) if keeps_lease => {
-                let before = if let Some(Write::Increment { delta, .. }) = earlier { *delta } else { 0 };
+                let before = match earlier {
+                    Some(Write::Increment { delta, .. }) => *delta,
+                    _ => 0,
+                };
                 Write::ExpiringIncrement { delta: add(Some(before))?, sum, ttl }
             }
             (Expiry::Ttl(_), _) => put(expiry),
@@ -225,7 +228,7 @@ impl Expiry {
 
 fn lease_and_ttl(key: &[u8]) -> Error {
     let key = key.escape_ascii();
-    Error::Invalid(format!("\"{key}\" has a lease, so a transaction cannot both put it and add a TTL"))
+    Error::Invalid(format!("\"{key}\" has a lease, so a transaction cannot put it with a TTL"))
 }
 
 /// Parses a number as servers do, which accept no plus sign.

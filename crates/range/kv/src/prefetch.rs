@@ -22,7 +22,7 @@ use holdfast_model::{LeaseId, Revision, Span};
 
 use crate::command::{
     Command, CompareTarget, Condition, EndSweep, EtcdKeys, EtcdOperation, EtcdStep, EtcdTxn,
-    Finish, Import, Item, LeaseAction, LeaseRevoke, Operation, REMOTE_LEASES_APPLY_VERSION,
+    Expire, Finish, Import, Item, LeaseAction, LeaseRevoke, Operation, REMOTE_LEASES_APPLY_VERSION,
     SessionTag, Txn, TxnOperation, TxnStep,
 };
 use crate::decode::{DecodedEntry, EntryBody};
@@ -405,14 +405,7 @@ impl<'a> Prefetcher<'a> {
             }
             Operation::LockKeepAlive(keep) => self.need(Need::Lock(keep.name.clone())),
             Operation::LockRelease(release) => self.need(Need::Lock(release.name.clone())),
-            Operation::Expire(expire) => {
-                let entries_max =
-                    usize::try_from(expire.keys_max).unwrap_or(SCAN_KEYS_MAX).min(SCAN_KEYS_MAX);
-                let is_due = |class: &ExpiryClass| floors.of(*class) <= clock_ms;
-                ExpiryClass::ALL.into_iter().filter(is_due).try_for_each(|class| {
-                    self.need(Need::Expiring(class, floors.of(class), clock_ms, entries_max))
-                })
-            }
+            Operation::Expire(expire) => self.expire(expire, floors, clock_ms),
             Operation::Import(import) => self.import(import),
             Operation::DigestLeases(_) => {
                 self.cost.reads_values = true;
@@ -437,6 +430,15 @@ impl<'a> Prefetcher<'a> {
             // the range itself.
             _ => Ok(()),
         }
+    }
+
+    fn expire(&mut self, expire: &Expire, floors: ExpiryFloors, clock_ms: u64) -> Result<()> {
+        let entries_max =
+            usize::try_from(expire.keys_max).unwrap_or(SCAN_KEYS_MAX).min(SCAN_KEYS_MAX);
+        let is_due = |class: &ExpiryClass| floors.of(*class) <= clock_ms;
+        ExpiryClass::ALL.into_iter().filter(is_due).try_for_each(|class| {
+            self.need(Need::Expiring(class, floors.of(class), clock_ms, entries_max))
+        })
     }
 
     /// A part that is not stored yet was looked up for its `Prepare`, among the same entries.

@@ -38,6 +38,7 @@
 //!   and the map with the splits that are not published yet.
 //! * `disk`, `memory`, `watch_budget`: limits on disk reads and memory.
 //! * `keyed_semaphore`: one semaphore for each keyspace, so that none exhausts such a resource.
+//! * `shared_reads`: one execution for concurrent, identical reads.
 
 mod admin;
 mod admission;

@@ -1,4 +1,4 @@
-//! How long `follow` waits for a new state, and what it costs. The control is a watch.
+//! The wait of `follow` for a new state, and its CPU time. The control is a watch.
 
 use std::time::{Duration, Instant};
 

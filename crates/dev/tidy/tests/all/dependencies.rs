@@ -142,7 +142,7 @@ const DEFECTS: &str = "tests/campaigns/defects";
 #[test]
 fn tests_that_must_catch_seeded_defects_exist() {
     let table = std::fs::read_to_string(root().join(DEFECTS).join("src/table.rs")).unwrap();
-    let is_test = |text: &&str| text.matches('_').count() > 2;
+    let is_test = |text: &&str| text.matches('_').count() > 2 && !text.contains("::");
     let mut missing: BTreeSet<&str> = table.split('"').skip(1).step_by(2).filter(is_test).collect();
     assert!(missing.len() > 80, "names are found: {}", missing.len());
     for file in sources() {

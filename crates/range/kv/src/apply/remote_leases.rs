@@ -7,8 +7,8 @@
 //! 2. If `b` is overwritten or deleted, range 1 does not learn of it. The attachment is *stale*.
 //! 3. When lease 7 expires or is revoked, it is only marked as *ended*. It cannot be renewed,
 //!    attached to or granted then.
-//! 4. The leader of range 1 *sweeps* it: a transaction runs `Unbind` in range 2, which deletes `b` if
-//!    it still names the lease, and `Detach` in range 1. `EndSweep` then removes the lease.
+//! 4. The leader of range 1 *sweeps* it: a transaction runs `Unbind` in range 2, which deletes `b`
+//!    if it still names the lease, and `Detach` in range 1. `EndSweep` then removes the lease.
 //!
 //! A live lease is swept too whenever its attachments have doubled, which drops the stale ones.
 //!

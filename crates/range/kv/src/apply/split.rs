@@ -13,8 +13,8 @@
 //! skips those of the other.
 //!
 //! A split is refused while the range has a prepared two-phase commit, or if it could separate a
-//! lock, or before apply version 5 a key, from its lease. `SplitHazards` counts such attachments for
-//! each eighth of the ring. One within its lease's eighth blocks only a split of that eighth
+//! lock, or before apply version 5 a key, from its lease. `SplitHazards` counts such attachments
+//! for each eighth of the ring. One within its lease's eighth blocks only a split of that eighth
 //! itself, not a split between two eighths. One in another eighth than its lease blocks every
 //! split.
 

@@ -27,7 +27,7 @@ use crate::error::Result;
 use crate::membership::refused;
 use crate::replica::{Replica, ReplicaState};
 
-/// Time for which a split first holds back `Prepare`s. It doubles with each failed attempt to split.
+/// Time for which a split first holds back `Prepare`s. It doubles each time that the split fails.
 const SPLIT_HOLD_MIN: Duration = Duration::from_millis(100);
 /// The limit of that time. A transaction needs three log commits in a row, which may be on slow
 /// disks.

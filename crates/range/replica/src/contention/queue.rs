@@ -2,8 +2,8 @@
 //!
 //! A request waits for one *obstacle* at a time: an attempt that has claims, or an older request in
 //! the queue. Each obstacle has a FIFO semaphore without permits. When the obstacle is gone, the
-//! semaphore gets one permit, which each request passes to the next. So the end of an obstacle wakes
-//! only the requests that waited for it, and preserves their order.
+//! semaphore gets one permit, which each request passes to the next. So the end of an obstacle
+//! wakes only the requests that waited for it, and preserves their order.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What a user who may access only `a/` can do with intervals and leases across ranges.
+//! Intervals and leases across ranges, for a user who may access only `a/`.
 
 use holdfast_node::versions::NEWEST;
 use holdfast_wire::v1::ErrorCode;

@@ -15,7 +15,6 @@ use holdfast_model::{DEFAULT_KEYSPACE, ETCD_KEYSPACE, KeyspaceId, KeyspaceKind, 
 
 use super::{Locator, RangeSpan, RequestedPositions, Topology, keyspace_of, no_range};
 use crate::token::{Kind, Token, bound_to};
-use crate::transactions::CONTENTION_VERSION;
 use crate::types::ApiError;
 
 /// The first cluster version with guards (writes that require a held lock), and with puts that keep
@@ -23,6 +22,8 @@ use crate::types::ApiError;
 const GUARDS_VERSION: u32 = 6;
 /// The first cluster version whose resume tokens are bound to the cluster.
 const BOUND_TOKENS_VERSION: u32 = 6;
+/// The cluster version from which a write can have an initial TTL.
+const INITIAL_TTL_VERSION: u32 = 7;
 
 impl Topology {
     /// The name of the keyspace that a range belongs to; `None` if this node does not know it.
@@ -180,7 +181,7 @@ impl Topology {
 /// Returns the newest feature of `operation` that an earlier release would ignore or could not
 /// apply, after the cluster version that introduced it.
 fn newer_feature(operation: &kv::Operation) -> Option<(u32, &'static str)> {
-    const INITIAL_TTL: (u32, &str) = (CONTENTION_VERSION, "a TTL that applies only on creation");
+    const INITIAL_TTL: (u32, &str) = (INITIAL_TTL_VERSION, "a TTL that applies only on creation");
     let of_put = |put: &Put| {
         let keeps = put.keeps_expiry.then_some((GUARDS_VERSION, "a put that keeps the expiry"));
         put.is_initial_ttl.then_some(INITIAL_TTL).or(keeps)

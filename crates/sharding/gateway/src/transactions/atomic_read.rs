@@ -7,8 +7,8 @@
 //! suffices. It also does if a compare fails and the failure branch is empty: the compare failed at
 //! the moment at which its range was read, whatever the other ranges had then.
 //!
-//! After at most three attempts, it falls back to an ordinary transaction. It also does if the results are
-//! too large, so that only the state machine reports that limit as an error.
+//! After at most three attempts, it falls back to an ordinary transaction. It also does if the
+//! results are too large, so that only the state machine reports that limit as an error.
 //!
 //! Terms:
 //! * A key's *position* is its hash. If it contains a `{tag}` in braces, only the tag is hashed.

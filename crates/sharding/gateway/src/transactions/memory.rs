@@ -1,4 +1,4 @@
-//! What the coordinators of a node remember between requests. Safety depends on none of it.
+//! The state that the coordinators of a node keep between requests. Safety depends on none of it.
 //!
 //! An *attempt* is one run of two-phase commit for a request. Its *age* is the wall time of the
 //! request's first attempt, and the older attempt wins a conflict.
@@ -32,10 +32,10 @@ pub(crate) struct CoordinatorMemory {
 /// Locked during a sweep, so that those of one lease follow each other.
 type SharedSweep = Arc<tokio::sync::Mutex<Swept>>;
 
-/// What the sweeps of an ended lease have found so far.
+/// The findings of the sweeps of an ended lease.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Swept {
-    /// When the lease ended. Its ID may be granted again later.
+    /// The end of the lease. Its ID may be granted again later.
     pub ended_ms: u64,
     /// The number of attachments whose keys had left the lease.
     pub stale: u64,

@@ -62,10 +62,7 @@ fn answer(reader: &Reader, name: &str, args: &[&str]) -> Result<Vec<String>> {
             None => "no lease".into(),
         }],
         "leases" => reader.leases(LeaseId(0), 100)?.iter().map(show::lease).collect(),
-        "sweeps" => {
-            let leases: Vec<u64> = reader.sweeps().iter().map(|id| id.0).collect();
-            vec![format!("sweeps {leases:?}")]
-        }
+        "sweeps" => vec![format!("sweeps {:?}", swept_leases(reader))],
         "repair" => vec![format!("repair due {:?}", reader.repair_due())],
         "state" => vec![show::lock(&reader.lock(&bytes(arg(0)))?)],
         "due" => vec![reader.next_due_ms()?.map_or("nothing due".into(), |ms| format!("due {ms}"))],
@@ -91,6 +88,10 @@ fn answer(reader: &Reader, name: &str, args: &[&str]) -> Result<Vec<String>> {
         }],
         other => backup_answer(reader, other, args)?,
     })
+}
+
+fn swept_leases(reader: &Reader) -> Vec<u64> {
+    reader.sweeps().iter().map(|id| id.0).collect()
 }
 
 fn backup_answer(reader: &Reader, name: &str, args: &[&str]) -> Result<Vec<String>> {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use holdfast_testkit::Random;
 
-/// What a caller does in each call.
+/// The request of each call of a caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// Transfers between two accounts with `transact`.
