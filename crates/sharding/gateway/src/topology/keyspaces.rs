@@ -22,8 +22,8 @@ use crate::types::ApiError;
 const GUARDS_VERSION: u32 = 6;
 /// The first cluster version whose resume tokens are bound to the cluster.
 const BOUND_TOKENS_VERSION: u32 = 6;
-/// The cluster version from which a write can have an initial TTL.
-const INITIAL_TTL_VERSION: u32 = 7;
+/// The cluster version that compares and replaces intervals, and has initial TTLs.
+const INTERVALS_VERSION: u32 = 7;
 
 impl Topology {
     /// The name of the keyspace that a range belongs to; `None` if this node does not know it.
@@ -181,7 +181,7 @@ impl Topology {
 /// Returns the newest feature of `operation` that an earlier release would ignore or could not
 /// apply, after the cluster version that introduced it.
 fn newer_feature(operation: &kv::Operation) -> Option<(u32, &'static str)> {
-    const INITIAL_TTL: (u32, &str) = (INITIAL_TTL_VERSION, "a TTL that applies only on creation");
+    const INITIAL_TTL: (u32, &str) = (INTERVALS_VERSION, "a TTL that applies only on creation");
     let of_put = |put: &Put| {
         let keeps = put.keeps_expiry.then_some((GUARDS_VERSION, "a put that keeps the expiry"));
         put.is_initial_ttl.then_some(INITIAL_TTL).or(keeps)
@@ -199,8 +199,8 @@ fn newer_feature(operation: &kv::Operation) -> Option<(u32, &'static str)> {
     });
     let others = [
         txn.guard().map(|_| (GUARDS_VERSION, "a guarded write")),
-        txn.compares_digest().then_some((CONTENTION_VERSION, "comparing an interval")),
-        txn.replaces_interval().then_some((CONTENTION_VERSION, "replacing an interval")),
+        txn.compares_digest().then_some((INTERVALS_VERSION, "comparing an interval")),
+        txn.replaces_interval().then_some((INTERVALS_VERSION, "replacing an interval")),
     ];
     of_steps.chain(others.into_iter().flatten()).max()
 }
