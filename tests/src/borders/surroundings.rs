@@ -27,6 +27,8 @@ const NEEDED: [&str; 4] = [
 
 /// Fields that guard a write. No grant matches them, so they keep the rest from running.
 const GUARDS: [&str; 2] = ["holdfast.v1.Condition.guarded", "holdfast.v1.Compare.guard"];
+/// The compare of an interval, which fails and so keeps the steps from running too.
+const INTERVAL: &str = "holdfast.v1.Compare.interval";
 
 /// Objects that exist on the node under test.
 #[derive(Clone, Debug)]
@@ -66,14 +68,16 @@ impl Surroundings {
     /// message that it can contain. Those with a guard come last, and may be refused.
     pub(super) fn of(&self, message: &MessageDescriptor) -> Vec<DynamicMessage> {
         let mut all = self.filled(message, &[], &[], &mut 0);
-        let mut guarded = self.filled(message, &GUARDS, &[], &mut 0);
-        guarded.retain(|one| !all.contains(one));
-        all.append(&mut guarded);
+        for conditions in [&[INTERVAL][..], &GUARDS] {
+            let mut guarded = self.filled(message, conditions, &[], &mut 0);
+            guarded.retain(|one| !all.contains(one));
+            all.append(&mut guarded);
+        }
         all
     }
 
     /// Returns valid messages of a kind that are nested in messages of the kinds `around`. Of
-    /// the [`GUARDS`], they have only those in `guards`.
+    /// the [`GUARDS`] and the [`INTERVAL`], they have only those in `guards`.
     fn filled(
         &self,
         descriptor: &MessageDescriptor,
@@ -92,7 +96,8 @@ impl Surroundings {
                 continue;
             };
             let name = field.full_name();
-            if here.contains(&inner) || GUARDS.contains(&name) && !guards.contains(&name) {
+            let is_condition = GUARDS.contains(&name) || name == INTERVAL;
+            if here.contains(&inner) || is_condition && !guards.contains(&name) {
                 continue;
             }
             let is_choice = field.containing_oneof().is_some();
@@ -104,7 +109,7 @@ impl Surroundings {
                 _ => optional.extend(inner.map(|value| (field.clone(), value))),
             }
         }
-        if descriptor.full_name() == "holdfast.v1.Compare" && !guards.is_empty() {
+        if descriptor.full_name() == "holdfast.v1.Compare" && guards == GUARDS {
             // A guard has no key or operator.
             plain = DynamicMessage::new(descriptor.clone());
         }
@@ -144,6 +149,7 @@ impl Surroundings {
             ("holdfast.v1.LeaseGrantRequest" | "holdfast.v1.LockAcquireRequest", "ttl_ms") => {
                 Some(Value::U64(60_000))
             }
+            ("holdfast.v1.TxnExpiringIncrement", "ttl_ms") => Some(Value::U64(3_600_000)),
             ("etcdserverpb.LeaseGrantRequest", "TTL") => Some(Value::I64(60)),
             ("etcdserverpb.LeaseGrantRequest", "ID") => None,
             // It names its range already.

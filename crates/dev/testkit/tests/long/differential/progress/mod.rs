@@ -66,10 +66,10 @@ struct Progress {
 fn compare(seed: u64) {
     let workload = Workload::of(seed);
     let one = measure(seed, &workload, 1);
-    println!("seed {seed}: {workload:?}\n{}", describe(&workload, 1, &one));
+    eprintln!("seed {seed}: {workload:?}\n{}", describe(&workload, 1, &one));
     for ranges in [8, 64] {
         let many = measure(seed, &workload, ranges);
-        println!("{}", describe(&workload, ranges, &many));
+        eprintln!("{}", describe(&workload, ranges, &many));
         let faults = shortfalls(&workload, &one, &many);
         assert!(faults.is_empty(), "on {ranges} ranges, {}", faults.join("; "));
     }
