@@ -25,7 +25,7 @@ from typing import NamedTuple
 from search import Model, Step, main, put
 
 LEASE = "l"
-NOBODY = -1
+NO_PART = -1
 
 
 class Client(NamedTuple):
@@ -47,7 +47,7 @@ class Share(NamedTuple):
 
     status: str = ""  # "sent" or "reserved"; then "queued", "proposed" and, for a part, "stored"
     inherited: str = ""  # the keys of the younger parts that have blocked it
-    refused_by: int = NOBODY  # the stored part for which apply has refused it
+    refused_by: int = NO_PART  # the stored part for which apply has refused it
 
 
 class Request(NamedTuple):
@@ -187,7 +187,7 @@ class Conflicts(Model[World]):
             if any(conflict(entry, self.entry(s, x, r)) for x in queued):
                 return "gives way", self.abort(s, c)
         holders = self.holders(s, r, entry)
-        if share.refused_by != NOBODY:
+        if share.refused_by != NO_PART:
             holders.append(share.refused_by)
         awaits_split = self.is_prepare(c, r) and s.splits[r] == "waiting"
         if awaits_split and self.defect != "SPLIT_NO_WOUND":
@@ -247,7 +247,7 @@ class Conflicts(Model[World]):
             claims += LEASE.upper()
         holders = self.holders(s, r, claims)[:1]
         if holders or is_late:
-            share = s.requests[c].shares[r]._replace(refused_by=holders[0] if holders else NOBODY)
+            share = s.requests[c].shares[r]._replace(refused_by=holders[0] if holders else NO_PART)
             s = with_share(s, c, r, share)
             # The part may be gone by the time that the leader examines the request again.
             inherits_from = [] if self.defect == "REFUSAL_NOT_INHERITED" else holders
@@ -281,7 +281,7 @@ class Conflicts(Model[World]):
     def release(self, s: World, c: int, r: int) -> World:
         for x, request in enumerate(s.requests):
             if request.shares[r].refused_by == c:
-                s = with_share(s, x, r, request.shares[r]._replace(refused_by=NOBODY))
+                s = with_share(s, x, r, request.shares[r]._replace(refused_by=NO_PART))
         return with_share(s, c, r, Share())
 
     def lose_queue(self, s: World, r: int) -> World:
