@@ -59,7 +59,10 @@ impl Planner<'_> {
     pub fn need(&self, id: RangeId, range: &Range) -> Option<RequiredChange> {
         let voters = range.voters().len();
         let wanted = self.view.voters_wanted(id, range);
-        let worst_voter = self.worst_voter(range);
+        let worst_voter = self.worst_voter(range).map(|(cause, replica)| match cause {
+            Cause::Drain => (cause, self.drainable_voter(id, range).unwrap_or(replica)),
+            _ => (cause, replica),
+        });
         let shrink = |count| RequiredChange {
             cause: worst_voter.map_or(Cause::Surplus, |(cause, _)| cause),
             remove: self.least_useful(range, count),
@@ -101,6 +104,18 @@ impl Planner<'_> {
     /// Returns the voter that most urgently has to be replaced, and why.
     pub fn worst_voter(&self, range: &Range) -> Option<(Cause, ReplicaId)> {
         range.voters().iter().filter_map(|id| Some((self.problem(range, *id)?, *id))).min()
+    }
+
+    /// Returns a draining voter that some node can replace without lowering the margin. It must not
+    /// wait for another one that has no such node.
+    fn drainable_voter(&self, id: RangeId, range: &Range) -> Option<ReplicaId> {
+        let has_target = |replica: &ReplicaId| {
+            let staying = range.nodes_without(&[*replica]);
+            let targets = candidates(&self.loads, range, &staying, any_node).unwrap_or_default();
+            targets.iter().any(|load| self.keeps_margin(id, range, &[*replica], &[load.id]))
+        };
+        let voters = range.voters().iter().copied();
+        voters.filter(|voter| self.problem(range, *voter) == Some(Cause::Drain)).find(has_target)
     }
 
     /// Whether the replicas of `host` are replaced because its logs have stopped advancing.

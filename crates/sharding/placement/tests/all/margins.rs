@@ -266,6 +266,19 @@ fn repair_gives_up_a_newcomer_whose_disk_hangs() {
     assert_eq!(cluster.hosts(1), [1, 2, 4 + 5 - hung.0].into());
 }
 
+#[test]
+fn drain_does_not_wait_for_another_that_would_expose_a_zone() {
+    for (zone, hosts) in [("b", [1, 3, 4, 5]), ("c", [1, 2, 4, 5])] {
+        let mut cluster = in_zones("abcd").with_ranges(1, 5, |_| GIB);
+        join(&mut cluster, zone, None);
+        for leaving in [2, 3] {
+            cluster.node_mut(leaving).state = NodeState::Draining;
+        }
+        cluster.settle();
+        assert_eq!(cluster.hosts(1), hosts.into());
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
