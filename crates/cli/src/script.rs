@@ -124,6 +124,7 @@ fn step(words: &[&str]) -> Result<Step, String> {
 
 fn operation(words: &[&str]) -> Result<Operation, String> {
     let own = str::to_owned;
+    let duration = |text| parse_duration(text).map_err(|error| error.to_string());
     Ok(match *words {
         ["put", key, value] => Operation::put(own(key), own(value)),
         ["put", key, value, "keep-expiry"] => Operation::put(own(key), own(value)).keep_expiry(),
@@ -131,11 +132,11 @@ fn operation(words: &[&str]) -> Result<Operation, String> {
         ["get", key] => Operation::get(own(key)),
         ["incr", key] => Operation::increment(own(key), 1),
         ["incr", key, by] => Operation::increment(own(key), number(by)?),
+        ["put", key, value, "ttl", ttl] => Operation::put(own(key), own(value)).ttl(duration(ttl)?),
         ["put", _, _, "initial-ttl", ttl]
         | ["incr", _, "initial-ttl", ttl]
         | ["incr", _, _, "initial-ttl", ttl] => {
-            let ttl = parse_duration(ttl).map_err(|error| error.to_string())?;
-            operation(&words[..words.len() - 2])?.initial_ttl(ttl)
+            operation(&words[..words.len() - 2])?.initial_ttl(duration(ttl)?)
         }
         // An empty word most often comes from an unset variable.
         ["del-prefix", ""] => {
@@ -154,12 +155,11 @@ fn operation(words: &[&str]) -> Result<Operation, String> {
         ["del-prefix", prefix] => Operation::delete_prefix(own(prefix)),
         ["del-range", start, end] => Operation::delete_range(own(start), own(end)),
         _ => {
-            return Err(
-                "invalid operation; expected put KEY VALUE [keep-expiry | initial-ttl TTL], \
-                 del KEY, get KEY, incr KEY [BY] [initial-ttl TTL], get-prefix PREFIX [LIMIT], \
-                 get-range START END [LIMIT], del-prefix PREFIX or del-range START END"
-                    .into(),
-            );
+            return Err("invalid operation; expected put KEY VALUE [ttl TTL | initial-ttl TTL | \
+                 keep-expiry], del KEY, get KEY, incr KEY [BY] [initial-ttl TTL], \
+                 get-prefix PREFIX [LIMIT], get-range START END [LIMIT], del-prefix PREFIX or \
+                 del-range START END"
+                .into());
         }
     })
 }
@@ -246,6 +246,12 @@ mod tests {
         ];
         let expected = expected.map(|operation| operation.initial_ttl(Duration::from_secs(60)));
         assert_eq!(operations(parse(text).unwrap().success), expected);
+    }
+
+    #[test]
+    fn ttl_follows_a_put() {
+        let put = Operation::put("a", "ttl").ttl(Duration::from_secs(60));
+        assert_eq!(operations(parse("put a ttl ttl 1m").unwrap().success), [put]);
     }
 
     #[test]

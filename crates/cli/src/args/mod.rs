@@ -362,7 +362,7 @@ pub enum Command {
     /// `if KEY revision = N`, `if KEY version = N`, `if-prefix PREFIX empty`,
     /// `if-prefix PREFIX digest = DIGEST`.
     ///
-    /// Operations: `put KEY VALUE [keep-expiry | initial-ttl TTL]`, `del KEY`, `get KEY`,
+    /// Operations: `put KEY VALUE [ttl TTL | initial-ttl TTL | keep-expiry]`, `del KEY`, `get KEY`,
     /// `incr KEY [BY] [initial-ttl TTL]`, `get-prefix PREFIX [LIMIT]`,
     /// `get-range START END [LIMIT]`, `del-prefix PREFIX`, `del-range START END`. END is exclusive,
     /// and LIMIT is at most 1000, which is the default. An initial TTL applies only if the
