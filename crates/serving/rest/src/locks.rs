@@ -126,7 +126,8 @@ pub(crate) async fn acquire(mut request: ApiRequest) -> Result<Response, Problem
     }
     request.effect = effect_of(owner.as_deref());
     let owner = owner.unwrap_or_else(|| format!("{:032x}", request.gateway.entropy().u128()));
-    let ttl_ms = request.parameters.text("ttl")?.map_or(Ok(TTL_DEFAULT_MS), ttl_from)?;
+    let ttl = request.parameters.text("ttl")?;
+    let ttl_ms = ttl.map_or(Ok(TTL_DEFAULT_MS), |text| ttl_from("ttl", text))?;
     let wait = request.parameters.duration("wait")?.filter(|wait| !wait.is_zero());
     let _permit = wait.map(|_| request.wait_permit()).transpose()?;
     if let Some(wait) = wait {

@@ -253,14 +253,16 @@ fn ttl(request: &ApiRequest) -> Result<(u64, bool), Problem> {
 pub(crate) fn either_ttl(ttl: Option<&str>, initial: Option<&str>) -> Result<(u64, bool), Problem> {
     match (ttl, initial) {
         (Some(_), Some(_)) => Err(Problem::invalid("ttl and initial_ttl cannot be combined")),
-        _ => Ok((ttl.or(initial).map_or(Ok(0), ttl_from)?, initial.is_some())),
+        (Some(text), None) => Ok((ttl_from("ttl", text)?, false)),
+        (None, Some(text)) => Ok((ttl_from("initial_ttl", text)?, true)),
+        (None, None) => Ok((0, false)),
     }
 }
 
 /// Parses a TTL into milliseconds. 0 would mean none, and is rejected like any TTL that is too
 /// short.
-pub(crate) fn ttl_from(text: &str) -> Result<u64, Problem> {
-    let time = duration("ttl", text)?;
+pub(crate) fn ttl_from(name: &str, text: &str) -> Result<u64, Problem> {
+    let time = duration(name, text)?;
     let ttl_ms = millis(time);
     let checked = holdfast_gateway::limits::ttl(ttl_ms);
     checked.map(|()| ttl_ms).map_err(|error| Problem::invalid(error.to_string()))
