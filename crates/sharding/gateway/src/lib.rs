@@ -31,6 +31,7 @@
 //! * `topology`: lookups in the cluster map and among the replicas of this node.
 //! * `parts`, `forward`: the interfaces to the node and to its transport.
 //! * `query`, `token`: the reads that a replica serves, and the tokens that resume a stream.
+//! * `shared_reads`: one execution for concurrent, identical reads.
 //! * `wire_form`, `convert`: conversions to and from protobuf messages.
 //! * `types`: requests, responses and service traits.
 //! * `monitoring`: the measurements from which metrics are rendered.
@@ -38,7 +39,6 @@
 //!   and the map with the splits that are not published yet.
 //! * `disk`, `memory`, `watch_budget`: limits on disk reads and memory.
 //! * `keyed_semaphore`: one semaphore for each keyspace, so that none exhausts such a resource.
-//! * `shared_reads`: one execution for concurrent, identical reads.
 
 mod admin;
 mod admission;

@@ -26,7 +26,7 @@ impl Caller {
         Self { kv, leases, keyspace: keyspace.to_owned(), token: None }
     }
 
-    fn request<M>(&self, message: M) -> Request<M> {
+    pub fn request<M>(&self, message: M) -> Request<M> {
         let mut request = Request::new(message);
         if let Some(token) = &self.token {
             request.metadata_mut().insert("token", token.parse().unwrap());

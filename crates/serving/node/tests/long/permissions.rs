@@ -1,9 +1,9 @@
 //! Intervals and leases across ranges, for a user who may access only `a/`.
 
 use holdfast_node::versions::NEWEST;
-use holdfast_wire::v1::ErrorCode;
 use holdfast_wire::v1::batch_write_item::Operation as Item;
 use holdfast_wire::v1::txn_operation::Operation;
+use holdfast_wire::v1::{ErrorCode, LeaseKeepAliveRequest};
 use tonic::{Code, Status};
 
 use super::harness::{Running, refused};
@@ -20,6 +20,14 @@ async fn start() -> (Running, Caller, Caller) {
     let root = Caller { token: Some(root), ..Caller::new(&node, "default").await };
     let anna = Caller { token: Some(anna), ..Caller::new(&node, "default").await };
     (node, root, anna)
+}
+
+/// Renews a lease once, and returns the code of the error.
+async fn renew(caller: &Caller, lease_id: u64) -> Option<ErrorCode> {
+    let renewal = LeaseKeepAliveRequest { keyspace: caller.keyspace.clone(), lease_id };
+    let request = caller.request(futures_util::stream::iter([renewal]));
+    let mut responses = caller.leases.clone().keep_alive(request).await.unwrap().into_inner();
+    responses.message().await.unwrap().unwrap().error.map(|error| error.code())
 }
 
 #[track_caller]
@@ -71,6 +79,25 @@ async fn lease_with_a_foreign_key_in_any_range_is_closed_to_the_user() {
             assert_denied(anna.attach(&own, lease).await);
         }
         assert_eq!(root.revoke(lease).await.unwrap(), 1);
+    }
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn foreign_key_that_has_left_a_lease_no_longer_closes_it() {
+    let (node, root, anna) = start().await;
+    for foreign in quarters("b/") {
+        let mut leases = Vec::new();
+        for _ in 0..3 {
+            leases.push(anna.grant("a/", HOUR_MS).await);
+            root.attach(&foreign, leases[leases.len() - 1]).await.unwrap();
+        }
+        assert_eq!(renew(&anna, leases[2]).await, Some(ErrorCode::PermissionDenied));
+        root.txn([], [store(&foreign)]).await.unwrap();
+        assert_eq!(anna.keys_of(leases[0]).await.unwrap().unwrap().len(), 0);
+        assert_eq!(anna.revoke(leases[1]).await.unwrap(), 0);
+        assert_eq!(renew(&anna, leases[2]).await, None);
+        anna.attach("a/k", leases[2]).await.unwrap();
     }
     node.stop().await;
 }

@@ -1,9 +1,9 @@
 //! Grants, renews, revokes and reads leases. A *lease* is a renewable TTL that several keys share.
 //!
-//! A lease must be in the same *range* (shard) as its keys, but later requests have only its ID. So
-//! the ID contains the lease's *position*, the hash that selects a range. For example, a grant for
-//! the key `{job7}/owner` gets an ID whose upper 32 bits are those of the hash of `job7`. Its lower
-//! 32 bits are pseudo-random, unless the client supplies the ID.
+//! A lease is stored in the *range* (shard) of the key that its grant names, but later requests
+//! have only its ID. So the ID contains the lease's *position*, the hash that selects a range. For
+//! example, a grant for the key `{job7}/owner` gets an ID whose upper 32 bits are those of the hash
+//! of `job7`. Its lower 32 bits are pseudo-random, unless the client supplies the ID.
 //!
 //! Rules:
 //! * A grant may omit the key only if its keyspace has a single range, and does not allow splits.
@@ -17,6 +17,7 @@ use bytes::Bytes;
 use holdfast_kv as kv;
 use holdfast_kv::command::{LeaseGrant as GrantCommand, LeaseRevoke, Renew};
 use holdfast_model::{LeaseId, RangeId, Span, limits as ceiling, position};
+use holdfast_wire::v1::ErrorCode;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::CoordinationService;
@@ -182,8 +183,11 @@ impl CoordinationService {
         let positions = || ids.iter().map(|id| id.position());
         let (low, high) = (positions().min().unwrap_or(0), positions().max().unwrap_or(0));
         let locator = Locator::PositionInterval { keyspace, low, high, checks_epoch: false };
-        let renew = Renew { leases: ids.iter().map(|id| id.0).collect() };
-        match self.router.execute_operation(call, locator, None, renew).await? {
+        let renew = || {
+            let renew = Renew { leases: ids.iter().map(|id| id.0).collect() };
+            self.router.execute_operation(call, locator, None, renew)
+        };
+        match self.without_stale_keys(call, keyspace, ids, renew).await? {
             (header, kv::Outcome::Renewed(renewals)) if renewals.len() == ids.len() => {
                 let remaining = |renewal: kv::Renewal| LeaseRemaining {
                     id: renewal.id,
@@ -194,6 +198,30 @@ impl CoordinationService {
             }
             (_, other) => Err(ApiError::unexpected("renewal", &other)),
         }
+    }
+
+    /// Runs `request`, which needs a permission for every key of the leases `ids`. A lease still
+    /// lists the keys of other ranges that have left it, so a denial counts only after a sweep.
+    /// Several leases are not swept: after a denial, the caller sends each one separately.
+    async fn without_stale_keys<T, F: Future<Output = Result<T, ApiError>>>(
+        &self,
+        call: &CallContext,
+        keyspace: &str,
+        ids: &[LeaseId],
+        request: impl Fn() -> F,
+    ) -> Result<T, ApiError> {
+        let id = match (request().await, ids) {
+            (Err(error), &[id])
+                if error.info().code() == ErrorCode::PermissionDenied
+                    && self.transactions.allows_remote_leases()
+                    && keyspace_of(&self.topology.routes(), keyspace)?.ranges > 1 =>
+            {
+                id
+            }
+            (result, _) => return result,
+        };
+        Box::pin(self.transactions.sweep_now(call, keyspace, id)).await?;
+        request().await
     }
 
     /// Returns the range of a lease, if the caller may know it.
@@ -217,14 +245,12 @@ impl CoordinationService {
         self.admission.check_access(call, keyspace).await?;
         self.authorizer.allow(call, Verb::Write, keyspace, Keys::None)?;
         let locator = Locator::Position { keyspace, position: id.position() };
-        match self
-            .router
-            .execute_operation(call, locator, session, LeaseRevoke { id: id.0 })
-            .await?
-        {
+        let revoke =
+            || self.router.execute_operation(call, locator, session, LeaseRevoke { id: id.0 });
+        match self.without_stale_keys(call, keyspace, &[id], revoke).await? {
             // The lease has ended, but remains until its keys in other ranges are deleted.
             (_, kv::Outcome::Lease(ended @ kv::LeaseOutcome { ttl_ms: 1.., .. })) => {
-                let swept = Box::pin(self.transactions.complete_revocation(call, keyspace, id));
+                let swept = Box::pin(self.transactions.sweep_now(call, keyspace, id));
                 let (header, stale) = swept.await.map_err(|error| {
                     let (cause, deadline) = (cause_of(&error), call.deadline.has_passed());
                     let reason = format!("the lease has ended, but may still have keys ({cause})");
@@ -258,7 +284,8 @@ impl CoordinationService {
         let mut spec = ReadSpec::default();
         let mut gate = ReadGate::new(&call.identity, call.deadline);
         loop {
-            let served = self.router.read(call, locator, &spec, &query).await?;
+            let read = || self.router.read(call, locator, &spec, &query);
+            let served = self.without_stale_keys(call, keyspace, &[id], read).await?;
             let mut value = match served.reply {
                 QueryResult::Lease(value) => value,
                 other => return Err(ApiError::unexpected("lease", &other)),

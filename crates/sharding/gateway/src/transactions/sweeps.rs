@@ -56,9 +56,9 @@ impl TxnService {
         self.topology.local.common_version() >= CONTENTION_VERSION
     }
 
-    /// Has the leader of an ended lease delete its keys now. Returns the header of the end, and
-    /// the number of stale attachments that this leader has found.
-    pub(crate) async fn complete_revocation(
+    /// Has the leader of a lease sweep it now. Returns the header of the sweep's end, and the
+    /// number of stale attachments that this leader has found in an ended lease.
+    pub(crate) async fn sweep_now(
         self: &Arc<Self>,
         call: &CallContext,
         keyspace: &str,
