@@ -50,6 +50,7 @@ pub(super) const PARTS: &[Part] = &[
         .limits(&[("runs", AtLeast(200.0)), (CASES, AtLeast(KillInMove::CASES as f64))]),
     trial("splits", "trials --only splits"),
     trial("transfers", "trials --only transfers,claims"),
+    trial("contention", "trials --only contention"),
     trial("rewrite", "trials --only rewrite --scale 25"),
     trial("spread", "trials --only spread --scale 40"),
     part("split-steps", "splits")

@@ -423,25 +423,6 @@ fn a_keyspace_that_is_dropped_during_a_split_leaves_nothing() {
 }
 
 #[test]
-fn a_split_waits_with_a_reason_until_a_loose_attachment_has_ended() {
-    play(light(), |stage| {
-        create_side(stage, 8, |admin| admin)?;
-        let lease = stage.ask(async |client| {
-            let client = client.keyspace(SIDE);
-            let lease = client.grant_lease(key_at("a", 0..1 << 60), 600 * SECOND).await.unwrap();
-            client.put(key_at("b", 1 << 60..1 << 61), "v").lease(lease.id()).await.unwrap();
-            lease.id()
-        })?;
-        let parent = stage.request_split(SIDE, 0)?;
-        await_reason(stage, parent, "leases")?;
-        assert_eq!(marks::passed(marks::SPLIT_APPLIED), 0);
-        let revoke = async move |client: Client| client.keyspace(SIDE).lease(lease).revoke().await;
-        assert_eq!(stage.ask(revoke)?, Ok(1));
-        stage.await_ranges(SIDE, 9)
-    });
-}
-
-#[test]
 fn a_split_waits_with_a_reason_until_every_node_has_disk_space() {
     play(Options { faults: vec![FaultKind::DiskFull], ..light() }, |stage| {
         stage.cluster.leave_space(2, 20 << 20);

@@ -18,13 +18,16 @@ use holdfast_backup::store::MemoryStore;
 use holdfast_client::{
     Client, Condition, Error, LeaseId, Operation, RecoveryOutcome, Unrecoverable,
 };
+use holdfast_model::position;
 use holdfast_runtime::sleep;
 use holdfast_testkit::sim::LinkState;
 use holdfast_wire::v1::LeaseRevokeRequest;
 use holdfast_wire::v1::lease_client::LeaseClient;
 
 use super::requests::{A, B, C, Key};
-use super::scene::{BANK, DEAD_AFTER, MOMENT, SECOND, Scene, play, play_apart, replica};
+use super::scene::{
+    BANK, DEAD_AFTER, MOMENT, SECOND, Scene, map, play, play_apart, play_at, replica,
+};
 
 /// The stall points before a page of keys is swept, and before stale attachments are dropped.
 const SWEEPS: &str = "leader sweeps a lease";
@@ -299,5 +302,29 @@ fn recovery_of_a_key_range_does_not_revive_the_key_of_a_revoked_lease() {
         roll_back(scene, |scene| assert_eq!(revoke(scene, revoked), 1));
         assert_eq!([B, B.sibling()].map(|key| scene.value(key)), [0, 1]);
         assert_eq!((revoke(scene, kept), scene.value(B.sibling())), (1, 0));
+    });
+}
+
+#[test]
+fn split_in_cluster_version_6_waits_with_a_reason_until_a_lease_has_ended() {
+    play_at(6, |scene| {
+        scene.split(A);
+        // The next split divides the eighth of A.
+        let sixteenth = |key: &String| position(key.as_bytes()) >> 60;
+        let mut keys = (0..1_000).map(|number| format!("k{number}"));
+        let key = keys.find(|key| sixteenth(key) == sixteenth(&A.name()) ^ 1).unwrap();
+        let lease = grant(scene, HOUR, &[]);
+        scene.ask(async move |client| client.put(key, "1").lease(lease).await.unwrap());
+        let parent = scene.request_split(A);
+        scene.until("the split waits for the lease", |cluster| {
+            let nodes = (0..cluster.nodes()).filter_map(|machine| cluster.node(machine));
+            let mut waits = nodes.flat_map(|node| node.status().waits);
+            waits.any(|wait| wait.range_id == parent.0 && wait.reason.contains("leases"))
+        });
+        assert_eq!(scene.range(A), parent);
+        assert_eq!(revoke(scene, lease), 1);
+        scene.until("the range has split", |cluster| {
+            map(cluster).keyspace(BANK).unwrap().ranges == 6
+        });
     });
 }

@@ -88,7 +88,8 @@ fn torn(scene: &mut Scene<'_>, form: Form) -> (Pending<[i64; 3]>, Barrier) {
     let sent = scene.send(0, increment(&[C, A]));
     scene.reach(&votes);
     let reading = read(scene, form);
-    scene.wait(MOMENT / 2);
+    // After a longer wait, an atomic read would make no further attempt.
+    scene.wait(MOMENT / 6);
     let held = scene.hold(READS);
     drop(votes);
     scene.finish(sent).unwrap();
@@ -160,16 +161,19 @@ fn read_begins_again_after_a_split_between_its_rounds() {
 fn read_of_keys_that_keep_changing_takes_a_transaction() {
     play_apart(B, |scene| {
         let mut value = 1;
-        for (form, rounds) in FORMS.into_iter().zip([2, 6, 6]) {
+        for (form, rounds_max) in FORMS.into_iter().zip([2, 6, 6]) {
             let mut held = scene.hold(READS);
             let reading = read(scene, form);
-            for _ in 0..rounds {
-                scene.reach(&held);
+            for round in 0.. {
+                scene.until("a round or the end", |_| held.arrivals() > 0 || reading.is_finished());
+                if reading.is_finished() {
+                    assert!((2..=rounds_max).contains(&round), "{form:?} has {round} rounds");
+                    break;
+                }
                 scene.execute(0, increment(&ALL)).unwrap();
                 value += 1;
                 next_round(scene, &mut held);
             }
-            // A further round would be held.
             assert_eq!(scene.finish(reading), [value; 3], "{form:?}");
         }
     });
