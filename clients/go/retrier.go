@@ -17,9 +17,12 @@ const (
 	// A short timeout reduces the two minimums to these fractions of it, so that a second run fits.
 	commitTimeDivisor = 4
 	readTimeDivisor   = 8
-	// A call's pauses shrink with its age, to minPauseShare of the window at urgentAge of its timeout.
-	minPauseShare = 0.05
-	urgentAge     = 0.6
+	// A call's pauses shrink until urgentAge of its timeout. They then last up to oldPauseRuns lost runs,
+	// within two shares of the window. Runs slow down on a busy cluster, which old calls would overload.
+	urgentAge    = 0.6
+	oldPauseRuns = 16
+	minOldShare  = 0.05
+	maxOldShare  = 0.25
 )
 
 // A retrier is the state of one call of Update or Transact across the runs of its function.
@@ -86,7 +89,7 @@ func (r *retrier) beforeRead(keys ...string) error {
 	if err := r.awaitTurn(ticket); err != nil || !isFirst {
 		return err
 	}
-	return r.backOff()
+	return r.backOff(0)
 }
 
 // commit sends the writes, unless contention has left so little time that their outcome could be unknown.
@@ -117,8 +120,10 @@ func (r *retrier) classify(err error) error {
 func (r *retrier) afterConflict() error {
 	failed := r.run
 	r.run, r.isContended = runState{}, true
+	var lostRun time.Duration
 	if !failed.admittedAt.IsZero() {
-		r.ticket.growBackoff(time.Since(failed.admittedAt))
+		lostRun = time.Since(failed.admittedAt)
+		r.ticket.growBackoff(lostRun)
 	}
 	if r.spareTime() <= 0 {
 		return contention("")
@@ -132,7 +137,7 @@ func (r *retrier) afterConflict() error {
 			return err
 		}
 	}
-	return r.backOff()
+	return r.backOff(lostRun)
 }
 
 func (r *retrier) leave() {
@@ -179,12 +184,15 @@ func (r *retrier) awaitTurn(ticket *queueTicket) error {
 }
 
 // backOff pauses before a run that has the turn, to let the calls of other clients commit.
-func (r *retrier) backOff() error {
+// lostRun is the duration of the previous run, if that had a conflict with one of them.
+func (r *retrier) backOff(lostRun time.Duration) error {
 	if r.ticket == nil {
 		return nil
 	}
 	age := float64(time.Since(r.startAt)) / float64(r.timeout())
-	pause := time.Duration(rand.Float64() * float64(r.ticket.backoff()) * max(minPauseShare, 1-age/urgentAge))
+	window := float64(r.ticket.backoff())
+	old := min(max(float64(oldPauseRuns*lostRun), window*minOldShare), window*maxOldShare)
+	pause := time.Duration(rand.Float64() * max(old, window*(1-age/urgentAge)))
 	var err error
 	if pause = min(pause, r.spareTime()); pause > 0 {
 		err = r.wait(pause, nil)

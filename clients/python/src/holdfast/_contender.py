@@ -25,9 +25,12 @@ _RESERVE_REQUESTS = 4
 _RESERVE_MIN_SHARE = 0.25
 _RESERVE_REQUESTS_SHARE = 0.5
 _STALL_MAX = 1.0
-# Pauses shrink to this share of the window, which they reach after this share of the timeout.
-_PAUSE_SHARE_MIN = 0.05
+# Pauses shrink until this share of the timeout has passed. They then last up to this many lost
+# runs, within these shares of the window: old calls would overload a cluster with slow runs.
 _AGING_SHARE = 0.6
+_OLD_PAUSE_RUNS = 16
+_OLD_SHARE_MIN = 0.05
+_OLD_SHARE_MAX = 0.25
 
 _enclosing: contextvars.ContextVar[tuple["Contender", ...]] = contextvars.ContextVar(
     "holdfast_enclosing_calls", default=()
@@ -81,15 +84,17 @@ class Contender:
         it has also written.
         """
         self._has_contended = True
+        lost_run = 0.0
         if self._queue is not None and self._run_started_at is not None:
-            self._queue.widen(_clock.now() - self._run_started_at)
+            lost_run = _clock.now() - self._run_started_at
+            self._queue.widen(lost_run)
         self._check_reserve()
         if self._queue is not None and self._queue.name[1] in rewritten:
             self._queue.has_writers = True
         key = min(rewritten or read, default=b"")
         if self._prefers((not rewritten, key)):
             await self._take_turn(key, is_writer=bool(rewritten))
-        await self._pause()
+        await self._pause(lost_run)
 
     def after_success(self, rewritten: Collection[bytes]) -> None:
         if (queue := self._queue) is None or self._context.transport.is_inherited:
@@ -156,13 +161,15 @@ class Contender:
             self._context.transport.check_usable()
             self._turns.advance_if_stalled(queue, patience)
 
-    async def _pause(self) -> None:
+    async def _pause(self, lost_run: float = 0.0) -> None:
         """Starts a run. An old call pauses less than a young one, so it tries more often."""
         if self._queue is None or self._queue.is_dissolved:
             return
         age = self._timeout - (self._deadline - _clock.now())
-        share = max(_PAUSE_SHARE_MIN, 1 - age / (_AGING_SHARE * self._timeout))
-        pause = min(random.uniform(0, self._queue.window) * share, self._spare_time() / 2)
+        window = self._queue.window
+        old = min(max(_OLD_PAUSE_RUNS * lost_run, window * _OLD_SHARE_MIN), window * _OLD_SHARE_MAX)
+        longest = max(old, window * (1 - age / (_AGING_SHARE * self._timeout)))
+        pause = min(random.uniform(0, longest), self._spare_time() / 2)
         if pause > 0:
             await self._context.transport.closed.wait(pause)
         self._run_started_at = _clock.now()

@@ -29,8 +29,12 @@ pub(crate) use queues::Queues;
 
 /// The part of its time limit after which the pauses of a call are shortest.
 const AGE_SHARE_MAX: f64 = 0.6;
-/// The part of the window that remains for the pauses of an old call.
-const PAUSE_SHARE_MIN: f64 = 0.05;
+/// The pauses of an old call are at most this many times as long as its last run. Runs slow down on
+/// a busy cluster, where the old calls of many clients would leave no CPU time to a winner.
+const OLD_PAUSE_RUNS: u32 = 16;
+/// The bounds of that limit, as parts of the window.
+const OLD_SHARE_MIN: f64 = 0.05;
+const OLD_SHARE_MAX: f64 = 0.25;
 
 tokio::task_local! {
     /// The call whose function is running in this task.
@@ -87,7 +91,7 @@ impl Contender {
         };
         self.take_turn(ticket).await?;
         if is_first {
-            self.begin_run().await;
+            self.begin_run(Duration::ZERO).await;
         }
         Ok(())
     }
@@ -97,13 +101,14 @@ impl Contender {
     /// # Errors
     /// The error for contention, if the deadline passes.
     pub(crate) async fn after_conflict(&self, key: &[u8]) -> Result<(), Error> {
-        let has_turn = match &*self.turn.lock() {
+        let (has_turn, lost_run) = match &*self.turn.lock() {
             Some(Turn { ticket, run_began: Some(began) }) => {
-                ticket.widen_window(self.now().saturating_sub(*began));
-                true
+                let run = self.now().saturating_sub(*began);
+                ticket.widen_window(run);
+                (true, run)
             }
             // The call before it in the queue has probably caused this conflict.
-            turn => turn.is_some(),
+            turn => (turn.is_some(), Duration::ZERO),
         };
         if self.limit.deadline.has_passed() {
             return Err(self.error());
@@ -111,7 +116,7 @@ impl Contender {
         if !has_turn {
             self.take_turn(QueueTicket::new(&self.client, key)).await?;
         }
-        self.begin_run().await;
+        self.begin_run(lost_run).await;
         Ok(())
     }
 
@@ -131,21 +136,23 @@ impl Contender {
         Ok(())
     }
 
-    /// Pauses, and records the start of a run that has the turn.
-    async fn begin_run(&self) {
+    /// Pauses, and records the start of a run that has the turn. `lost_run` is the duration of the
+    /// previous run, if that had a conflict with another client.
+    async fn begin_run(&self, lost_run: Duration) {
         let window = self.turn.lock().as_ref().map_or(Duration::ZERO, |turn| turn.ticket.window());
         if window >= WINDOW_MIN {
-            sleep(self.pause(window)).await;
+            sleep(self.pause(window, lost_run)).await;
         }
         if let Some(turn) = &mut *self.turn.lock() {
             turn.run_began = Some(self.now());
         }
     }
 
-    fn pause(&self, window: Duration) -> Duration {
+    fn pause(&self, window: Duration, lost_run: Duration) -> Duration {
         let left = self.limit.deadline.remaining();
         let age = 1.0 - left.div_duration_f64(self.limit.total);
-        let share = (1.0 - age / AGE_SHARE_MAX).max(PAUSE_SHARE_MIN);
+        let old_share = (OLD_PAUSE_RUNS * lost_run).div_duration_f64(window);
+        let share = (1.0 - age / AGE_SHARE_MAX).max(old_share.clamp(OLD_SHARE_MIN, OLD_SHARE_MAX));
         let thousandths = self.client.inner.environment.entropy.u64() % 1_000;
         let random = window * u32::try_from(thousandths).unwrap_or(0) / 1_000;
         // The window may stem from calls with a much longer time limit.
