@@ -85,7 +85,14 @@ impl TxnService {
         home: u64,
     ) -> Result<Option<AtomicRead>, ApiError> {
         let Some(reads) = self.read_set(keyspace, txn, home) else { return Ok(None) };
-        self.read_eventually(call, reads, txn).await
+        let age_ms = self.now_ms();
+        let read = self.read_eventually(call, reads, txn).await;
+        if !matches!(read, Ok(Some(_))) {
+            // The time that it has waited counts if this node runs it as an ordinary transaction.
+            let payload = kv::Operation::Txn(txn.clone()).payload_hash();
+            self.memory.keep_age((None, payload), age_ms);
+        }
+        read
     }
 
     /// Does the same for the coordinator of a larger transaction, which has applied the rate limit.

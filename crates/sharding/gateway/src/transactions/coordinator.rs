@@ -30,7 +30,7 @@ use holdfast_runtime::{Backoff, Deadline};
 use tokio::sync::oneshot;
 
 use super::attempt::{AttemptPlan, Decided, Failure};
-use super::memory::Undecided;
+use super::memory::{RequestId, Undecided};
 use super::shares::{RangeShare, divide};
 use super::{RingExtent, TRANSACTIONS_VERSION, TxnService, check_flat, not_committed, sessions};
 use crate::local::compare_epochs;
@@ -123,6 +123,7 @@ impl TxnService {
             home = sessions::written(&txn).next().unwrap_or(home);
         }
         let due = call.deadline;
+        let payload = kv::Operation::Txn(txn.clone()).payload_hash();
         let request = Arc::new(TxnRequest {
             // `direct: false` allows forwarding to other nodes.
             call: CallContext {
@@ -131,15 +132,13 @@ impl TxnService {
                 ..call
             },
             session,
-            payload: kv::Operation::Txn(txn.clone()).payload_hash(),
+            payload,
             txn,
             keyspace: keyspace.id,
             reads_all_ranges,
             replica,
             home,
-            age_ms: self.memory.age_of(session).unwrap_or_else(|| {
-                millis(self.topology.local.agreed_wall().unwrap_or_else(|| self.clock.wall()))
-            }),
+            age_ms: self.memory.take_age(request_id(session, payload)).unwrap_or(self.now_ms()),
         });
         let rates = self.router.rates();
         let Some(budget) = rates.budget(range, &request.call.identity) else {
@@ -149,10 +148,16 @@ impl TxnService {
         rates.pace_transaction(&budget, &request.txn, request.call.deadline, run).await
     }
 
+    /// Returns the age of a request that arrives now.
+    pub(super) fn now_ms(&self) -> u64 {
+        millis(self.topology.local.agreed_wall().unwrap_or_else(|| self.clock.wall()))
+    }
+
     /// Decides a transaction, and builds the response that is `due`.
     async fn run(self: &Arc<Self>, request: &Arc<TxnRequest>, due: Deadline) -> CoordinatorResult {
-        let TxnRequest { session, age_ms, .. } = **request;
-        let undecided = Undecided { memory: &self.memory, session, age_ms };
+        let TxnRequest { session, payload, age_ms, .. } = **request;
+        let id = request_id(session, payload);
+        let undecided = Undecided { memory: &self.memory, request: Some(id), age_ms };
         let verdict = self.decide_eventually(request, due).await;
         if matches!(verdict, Err(ApiError::NoQuorum(_))) && request.replica.is_leader() {
             // A leader that is cut off would otherwise claim the parts' keys again at once.
@@ -313,6 +318,10 @@ impl TxnService {
         }
         result
     }
+}
+
+fn request_id(session: Option<SessionTag>, payload: u64) -> RequestId {
+    (session.map(|tag| (tag.client, tag.seq)), payload)
 }
 
 /// The error of a request that has waited for conflicting ones until its deadline.

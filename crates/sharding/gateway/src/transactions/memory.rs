@@ -9,8 +9,6 @@ use std::sync::Arc;
 use holdfast_env::lock::Mutex;
 use holdfast_model::{ClientId, KeyspaceId, LeaseId, RangeId};
 
-use crate::types::SessionTag;
-
 /// Maximum number of ages that are kept for retries.
 const AGES_MAX: usize = 1_024;
 /// Maximum number of ranges that are remembered as unavailable.
@@ -21,13 +19,17 @@ const SWEEPS_MAX: usize = 4_096;
 /// The locks are needed because every thread coordinates requests.
 #[derive(Default)]
 pub(crate) struct CoordinatorMemory {
-    /// The client, sequence number and age of the latest requests that ended without a decision.
-    ages: Mutex<VecDeque<(ClientId, u64, u64)>>,
+    /// The latest requests that ended without a decision, and their ages.
+    ages: Mutex<VecDeque<(RequestId, u64)>>,
     /// The ranges that have failed to vote or decide, and have not been probed successfully since.
     unavailable: Mutex<BTreeSet<RangeId>>,
     /// The leases that were swept last.
     sweeps: Mutex<VecDeque<((KeyspaceId, LeaseId), SharedSweep)>>,
 }
+
+/// What a request shares with its retries: the client and sequence number of its session, if it
+/// has one, and the hash of its transaction.
+pub(super) type RequestId = (Option<(ClientId, u64)>, u64);
 
 /// Locked during a sweep, so that those of one lease follow each other.
 type SharedSweep = Arc<tokio::sync::Mutex<Swept>>;
@@ -44,17 +46,26 @@ pub(super) struct Swept {
 /// Keeps the age of a request for its retry, unless it is [decided](Undecided::decided) first.
 pub(super) struct Undecided<'a> {
     pub memory: &'a CoordinatorMemory,
-    pub session: Option<SessionTag>,
+    pub request: Option<RequestId>,
     pub age_ms: u64,
 }
 
 impl CoordinatorMemory {
     /// Returns the age of an earlier copy of a request. SDKs send it again after a second, and it
     /// could starve if that made it the youngest.
-    pub(super) fn age_of(&self, session: Option<SessionTag>) -> Option<u64> {
-        let SessionTag { client, seq, .. } = session?;
-        let ages = self.ages.lock();
-        ages.iter().find(|kept| (kept.0, kept.1) == (client, seq)).map(|kept| kept.2)
+    pub(super) fn take_age(&self, request: RequestId) -> Option<u64> {
+        let mut ages = self.ages.lock();
+        let index = ages.iter().position(|(id, _)| *id == request)?;
+        ages.remove(index).map(|(_, age_ms)| age_ms)
+    }
+
+    /// Keeps the age of a request, unless an earlier copy has left one.
+    pub(super) fn keep_age(&self, request: RequestId, age_ms: u64) {
+        let mut ages = self.ages.lock();
+        if ages.iter().all(|(id, _)| *id != request) {
+            ages.truncate(AGES_MAX - 1);
+            ages.push_front((request, age_ms));
+        }
     }
 
     /// Returns the state that a revocation shares with the sweeps that run in the background.
@@ -87,16 +98,14 @@ impl CoordinatorMemory {
 
 impl Undecided<'_> {
     pub(super) fn decided(mut self) {
-        self.session = None;
+        self.request = None;
     }
 }
 
 impl Drop for Undecided<'_> {
     fn drop(&mut self) {
-        if let Some(SessionTag { client, seq, .. }) = self.session {
-            let mut ages = self.memory.ages.lock();
-            ages.truncate(AGES_MAX - 1);
-            ages.push_front((client, seq, self.age_ms));
+        if let Some(request) = self.request {
+            self.memory.keep_age(request, self.age_ms);
         }
     }
 }

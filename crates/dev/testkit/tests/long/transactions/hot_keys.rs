@@ -61,6 +61,23 @@ fn waiting_transactions_commit_in_the_order_of_their_age() {
 }
 
 #[test]
+fn retry_without_a_session_keeps_its_age() {
+    play(|scene| {
+        let votes = scene.hold_on(0, point::HAS_VOTES);
+        let _first = scene.send(0, increment(&[A, C]));
+        scene.reach(&votes);
+        let timed_out = scene.send_within(MOMENT, 1, increment(&[B, C]));
+        scene.finish(timed_out).unwrap_err();
+        let younger = scene.send(1, increment(&[B.sibling(), C]));
+        scene.wait(MOMENT);
+        let retry = scene.send(1, increment(&[B, C]));
+        scene.wait(MOMENT);
+        drop(votes);
+        assert_eq!([retry, younger].map(|sent| sums(scene.finish(sent))[1]), [3, 4]);
+    });
+}
+
+#[test]
 fn contention_makes_progress_before_the_upgrade() {
     play_at(VERSION_WITHOUT_WOUNDS, |scene| {
         let orders = [[A, B, C], [B, C, A], [C, A, B], [A, C, B], [B, A, C], [C, B, A]];
