@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use holdfast_client::{Client, Error, Operation};
 use holdfast_model::position;
+use holdfast_testkit::Random;
 
 use super::{Calls, keyspace};
 use crate::cluster::Cluster;
@@ -80,10 +81,11 @@ pub(super) async fn wide_requests(cluster: &Cluster, time: Duration) -> Result<V
         let (reader, summer) = rest.split_at(1);
         let increment = async |client: &Client, number| client.increment(key(number), 1).await;
         let transfer = async |client: &Client, number: usize| {
-            // The distance between the two keys varies from 1 to 63.
-            let other = number + 1 + number / WIDE_KEYS % (WIDE_KEYS - 1);
-            let txn = client.txn().then(Operation::increment(key(number), -1));
-            txn.then(Operation::increment(key(other), 1)).await
+            let mut random = Random::new(number as u64);
+            let from = random.below(WIDE_KEYS as u64) as usize;
+            let to = from + 1 + random.below(WIDE_KEYS as u64 - 1) as usize;
+            let txn = client.txn().then(Operation::increment(key(from), -1));
+            txn.then(Operation::increment(key(to), 1)).await
         };
         let read = async |client: &Client, _| client.get_together((0..WIDE_KEYS).map(key)).await;
         let sum = async |client: &Client, number: usize| {
