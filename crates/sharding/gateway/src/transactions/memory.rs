@@ -27,7 +27,7 @@ pub(crate) struct CoordinatorMemory {
     sweeps: Mutex<VecDeque<((KeyspaceId, LeaseId), SharedSweep)>>,
 }
 
-/// What a request shares with its retries: the client and sequence number of its session, if it
+/// The identity of a request and its retries: the client and sequence number of its session, if it
 /// has one, and the hash of its transaction.
 pub(super) type RequestId = (Option<(ClientId, u64)>, u64);
 
