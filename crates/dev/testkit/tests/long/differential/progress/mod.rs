@@ -4,6 +4,7 @@
 //! lost with its ranges, and a client keeps sending a transaction that needs them. The workload
 //! runs on 1, 8 and 64 ranges, each in a cluster of its own, and the single range is the reference.
 //! All times are simulated.
+#![allow(clippy::print_stdout)] // Measurements.
 
 mod callers;
 mod workload;
@@ -66,10 +67,10 @@ struct Progress {
 fn compare(seed: u64) {
     let workload = Workload::of(seed);
     let one = measure(seed, &workload, 1);
-    eprintln!("seed {seed}: {workload:?}\n{}", describe(&workload, 1, &one));
+    println!("seed {seed}: {workload:?}\n{}", describe(&workload, 1, &one));
     for ranges in [8, 64] {
         let many = measure(seed, &workload, ranges);
-        eprintln!("{}", describe(&workload, ranges, &many));
+        println!("{}", describe(&workload, ranges, &many));
         let faults = shortfalls(&workload, &one, &many);
         assert!(faults.is_empty(), "on {ranges} ranges, {}", faults.join("; "));
     }
