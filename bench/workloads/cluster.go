@@ -49,6 +49,7 @@ func (s *session) launch(binary string, nodes int, flags ...string) launcher.Lau
 	launch := launcher.Launch{
 		Binary: binary, Folder: filepath.Join(s.directory, fmt.Sprint("cluster-", s.port)),
 		Host: s.address, Nodes: nodes, PortBase: s.port, Flags: flags, Env: s.environment(), OnExit: s.fail,
+		PeerDelay: s.peerDelay,
 	}
 	s.port += launch.Ports()
 	return launch

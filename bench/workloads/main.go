@@ -48,6 +48,8 @@ var applicationWorkloads = []workload{
 	{"queue", readQueueHead, sessionLimit},
 	{"scans", scanRanges, sessionLimit},
 	{"forwarding", forwardRequests, sessionLimit},
+	{"distance", distantNodes, sessionLimit},
+	{"rates", findRates, sessionLimit},
 	{"idle", idleNodes, sessionLimit},
 	{"backup", putDuringBackup, sessionLimit},
 	{"capacity", scaleOut, sessionLimit},

@@ -96,5 +96,9 @@ func (all samples) rate() series {
 
 // latency returns a percentile below 100, in microseconds.
 func (all samples) latency(percentile int) series {
-	return all.each(func(s sample) float64 { return s.latencies[len(s.latencies)*percentile/100].Seconds() * 1e6 })
+	return all.each(func(s sample) float64 { return s.percentile(percentile).Seconds() * 1e6 })
+}
+
+func (s sample) percentile(percent int) time.Duration {
+	return s.latencies[len(s.latencies)*percent/100]
 }

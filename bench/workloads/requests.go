@@ -104,6 +104,14 @@ func (s *session) etcdPut(client *clientv3.Client, keys int) request {
 	}
 }
 
+func (s *session) etcdGet(client *clientv3.Client, keys int) request {
+	return func(int) int {
+		_, err := client.Get(s.ctx, key(rand.N(keys)))
+		s.check(err)
+		return 1
+	}
+}
+
 // etcdFill writes the first count keys.
 func (s *session) etcdFill(client *clientv3.Client, count int) {
 	s.etcdApply(client, count, func(i int) clientv3.Op { return clientv3.OpPut(key(i), string(s.value())) })

@@ -25,6 +25,8 @@ type session struct {
 	verdicts map[string]int
 	// result, if set, is written for -json instead of the figures.
 	result object
+	// peerDelay is added to each direction between the nodes of the clusters that start.
+	peerDelay time.Duration
 }
 
 // run calls measure in a new directory, and returns the first failure.

@@ -40,15 +40,31 @@ type Launch struct {
 	Env []string
 	// OnExit, if set, is called when a server exits without having been signaled.
 	OnExit func(error)
+	// PeerDelay, if set, is added to each direction between two servers, by a relay.
+	PeerDelay time.Duration
 }
 
 // Ports returns the number of ports above PortBase that the cluster may use.
-func (l Launch) Ports() int { return 3 * max(10, l.Nodes) }
+func (l Launch) Ports() int {
+	if l.PeerDelay > 0 {
+		return 4 * max(10, l.Nodes)
+	}
+	return 3 * max(10, l.Nodes)
+}
 
-// addresses returns one address for each node: for clients in block 0, peers in 1, and HTTP in 2.
+// advertised returns the addresses at which the servers reach each other.
+func (l Launch) advertised() []string {
+	if l.PeerDelay > 0 {
+		return l.addresses(3)
+	}
+	return l.addresses(1)
+}
+
+// addresses returns one address for each node: for clients in block 0, peers in 1, HTTP in 2, and
+// relays in 3.
 func (l Launch) addresses(block int) (all []string) {
 	for i := range l.Nodes {
-		all = append(all, net.JoinHostPort(l.Host, strconv.Itoa(l.PortBase+block*l.Ports()/3+1+i)))
+		all = append(all, net.JoinHostPort(l.Host, strconv.Itoa(l.PortBase+block*max(10, l.Nodes)+1+i)))
 	}
 	return all
 }
@@ -57,7 +73,7 @@ func (l Launch) addresses(block int) (all []string) {
 func (l Launch) Etcd() (*Cluster, error) {
 	clients, peers := l.addresses(0), l.addresses(1)
 	var members []string
-	for i, peer := range peers {
+	for i, peer := range l.advertised() {
 		members = append(members, fmt.Sprintf("e%d=http://%s", i+1, peer))
 	}
 	c := &Cluster{Name: "etcd", Endpoints: clients, Pages: clients}
@@ -66,7 +82,7 @@ func (l Launch) Etcd() (*Cluster, error) {
 		client, peer := access.URL(clients[i]), "http://"+peers[i]
 		return append(access.EtcdFlags(), "--name", fmt.Sprint("e", i+1), "--log-level", "warn",
 			"--listen-client-urls", client, "--advertise-client-urls", client,
-			"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
+			"--listen-peer-urls", peer, "--initial-advertise-peer-urls", "http://"+l.advertised()[i],
 			"--initial-cluster", strings.Join(members, ","), "--initial-cluster-state", "new")
 	})
 }
@@ -78,8 +94,8 @@ func (l Launch) Holdfastd() (*Cluster, error) {
 	c := &Cluster{Name: "Holdfast", Endpoints: l.addresses(0), Pages: l.addresses(2)}
 	return l.start(c, "n", func(i int) []string {
 		return []string{"--set", "listen.client=" + c.Endpoints[i], "--set", "listen.peer=" + peers[i],
-			"--set", "listen.http=" + c.Pages[i],
-			"--set", `cluster.founders=["` + strings.Join(peers, `","`) + `"]`}
+			"--set", "listen.http=" + c.Pages[i], "--set", "advertise.peer=" + l.advertised()[i],
+			"--set", `cluster.founders=["` + strings.Join(l.advertised(), `","`) + `"]`}
 	})
 }
 
@@ -100,11 +116,23 @@ func (l Launch) start(c *Cluster, prefix string, flagsOf func(i int) []string) (
 		flags := slices.Concat(flagsOf(i), []string{"--data-dir", data}, l.Flags)
 		c.servers = append(c.servers, &server{launch: l, flags: flags, log: data + ".log"})
 	}
+	var relays []net.Listener
 	c.stop = func() error {
 		for i := range c.servers {
 			c.Terminate(syscall.SIGTERM, i)
 		}
+		for _, relay := range relays {
+			_ = relay.Close()
+		}
 		return os.RemoveAll(l.Folder)
+	}
+	for i := 0; i < l.Nodes && l.PeerDelay > 0; i++ {
+		relay, err := net.Listen("tcp", l.advertised()[i])
+		if err != nil {
+			return nil, errors.Join(err, c.stop())
+		}
+		relays = append(relays, relay)
+		go delayConnections(relay, l.addresses(1)[i], l.PeerDelay)
 	}
 	if err := c.Restart(); err != nil {
 		return nil, errors.Join(err, c.stop())
