@@ -168,6 +168,10 @@ table! {
             "A read takes the answer of a round that began before it arrived.";
         BOUND_FROM_END_OF_ROUND = "bound-from-end-of-round":
             "A staleness bound counts from the end of the round that proves it.";
+        VOTE_PUBLISHED_LATE = "vote-published-late":
+            "A replica still confirms a leader after it has voted for the next one.";
+        LEARNER_COUNTED = "learner-counted":
+            "A learner counts toward the majority that confirms a read.";
         TOKEN_NOT_AWAITED = "token-not-awaited":
             "A read that brings a read point is answered before the point is reached.";
         TTL_BY_LOCAL_CLOCK = "ttl-by-local-clock":

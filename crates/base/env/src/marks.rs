@@ -67,6 +67,8 @@ table! {
         "A replica took its state from a snapshot.";
     SNAPSHOT_RESUMED = "snapshot resumed":
         "A transfer found parts of its snapshot that had arrived before.";
+    READ_CONFIRMED_BY_NODE = "read confirmed by node":
+        "A read was confirmed from published votes, without a round.";
     READ_ROUND_SHARED = "read round shared":
         "Several reads joined one round.";
     LEADERSHIP_TRANSFERRED = "leadership transferred":

@@ -191,7 +191,9 @@ async fn expire_once(inner: &ReplicaState) -> bool {
     let command = Command::single(Expire { keys_max: EXPIRE_KEYS_MAX });
     let term = inner.leadership.info().term;
     let deadline = Deadline::after(PROPOSAL_MAX);
-    match Box::pin(inner.proposer.submit(&command, deadline)).await {
+    let result = Box::pin(inner.proposer.submit(&command, deadline)).await;
+    inner.progress.expires_ended.fetch_add(1, Ordering::AcqRel);
+    match result {
         Ok(committed) => {
             inner.progress.refresh_due(&inner.reader);
             inner.leadership.mark_ready_for_reads(term);

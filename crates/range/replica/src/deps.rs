@@ -13,6 +13,8 @@ use holdfast_watch::WatchHistory;
 
 use crate::admission::Admission;
 use crate::append_batcher::AppendBatcher;
+use crate::awake::AwakeRanges;
+use crate::confirmation::ReadConfirmer;
 use crate::peers::Peers;
 use crate::split::SplitHost;
 
@@ -24,6 +26,8 @@ pub struct Deps {
     pub journal: Arc<Journal>,
     /// Batches the journal appends, and their completions, of all replicas on this `reactor`.
     pub append_batcher: AppendBatcher,
+    /// Batches the confirmations of their linearizable reads.
+    pub read_confirmer: ReadConfirmer,
     /// The replica's storage engine, opened with this journal's durable position.
     pub engine: Arc<Engine>,
     /// The connections to other nodes.
@@ -45,6 +49,8 @@ pub struct Deps {
     pub apply_pools: ApplyPools,
     /// The node's budget of bytes in flight.
     pub admission: Arc<Admission>,
+    /// The ranges of the node that do not sleep while they are idle.
+    pub awake_ranges: Arc<AwakeRanges>,
     /// The cache of past changes, shared by the watches of all replicas of the node.
     pub watch_history: Arc<WatchHistory>,
     /// Called when the engine may have work to do (flush, compaction). Must return at once.

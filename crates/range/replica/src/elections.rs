@@ -38,6 +38,7 @@ use crate::leadership::{LeaderInfo, Role};
 use crate::membership::votes;
 use crate::peers::PeerAddress;
 use crate::raft::convert;
+use crate::raft::published::GroupView;
 use crate::raft::types::TypeConfig;
 use crate::replica::ReplicaState;
 
@@ -117,6 +118,7 @@ pub(crate) async fn follow(inner: Arc<ReplicaState>) {
             inner.sleep.unpark();
         }
         inner.leadership.update(info, &membership);
+        inner.network.published.set_view(GroupView::of(&now, own));
         if !next_view(&mut metrics, now).await {
             break;
         }

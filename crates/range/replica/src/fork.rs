@@ -176,6 +176,13 @@ impl ForkDetector {
         committed.index < id.index || compared.is_some_and(|known| known.index >= id.index)
     }
 
+    /// Whether this log was compared with that of the leader who wrote `id`, up to there.
+    pub(crate) fn has_compared(&self, id: peer::LogId) -> bool {
+        let compared = *self.compared.lock();
+        compared
+            .is_some_and(|known| known.leader == (id.term, id.leader) && known.index >= id.index)
+    }
+
     /// Returns the last committed entry, for a candidate to look for in its own log.
     pub(crate) fn committed_run(&self) -> Option<LogRun> {
         let committed = self.committed()?;

@@ -20,8 +20,8 @@
 //! | To follow | read |
 //! |---|---|
 //! | a write | `proposer`, `raft/log_store.rs`, `raft/session.rs`, `raft/machine.rs` |
-//! | a read | `read.rs`, `rounds.rs` |
-//! | an idle range | `sleep.rs` |
+//! | a read | `read.rs`, `confirmation.rs`, `rounds.rs` |
+//! | an idle range | `sleep.rs`, `awake.rs` |
 //! | an election, also on slow disks | `elections.rs`, `raft/votes.rs` |
 //! | a snapshot | `raft/snapshot.rs`, `raft/staging.rs` |
 //! | a split | `split` |
@@ -42,8 +42,10 @@
 mod admission;
 mod append_batcher;
 mod apply_stall;
+mod awake;
 mod background;
 mod capture;
+mod confirmation;
 mod contention;
 mod defragment;
 mod deps;
@@ -80,6 +82,8 @@ mod unapplied;
 
 pub use admission::{Admission, Permit};
 pub use append_batcher::AppendBatcher;
+pub use awake::AwakeRanges;
+pub use confirmation::ReadConfirmer;
 pub use contention::{AuthRecheck, ClaimWait, ClaimWaitResult, DecisionHold, Reservation};
 pub use deps::{ApplyPools, BULK_THREADS, BadSectorHook, Deps, FatalHook};
 pub use error::{Error, ProposeError, ReadError, Result};

@@ -16,7 +16,7 @@ use crate::error::{Error, Result};
 /// Largest payload of one Raft entry or one append, bytes; a larger command goes alone.
 pub const ENTRY_BYTES_MAX: usize = 1 << 20;
 const _: () = assert!(holdfast_watch::ZERO_COPY_BYTES_MIN == ENTRY_BYTES_MAX / 2);
-/// Entries of one range that may be proposed and not yet applied.
+/// Entries of one range that may be proposed and not yet applied, on a fast network.
 ///
 /// Commands that wait meanwhile become one entry, so that batches grow with the load by themselves.
 /// A limit of one would leave the disk idle while an entry is on the network; a limit of more than

@@ -98,11 +98,23 @@ pub trait Peers: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<peer::ReadIndexResponse, PeerError>>;
 
+    /// Asks `node` to confirm the leaders of the ranges in `request`, which must be on one reactor.
+    /// Fails at once if the node may be of an earlier release, or is known to be unreachable.
+    fn confirm_leaders(
+        &self,
+        node: NodeId,
+        request: peer::ConfirmRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<peer::ConfirmResponse, PeerError>>;
+
     /// Whether `node` is reachable, as far as known. A snapshot for an unreachable node takes no
     /// permit.
     fn is_connected(&self, _node: NodeId) -> bool {
         true
     }
+
+    /// Returns the shortest recent round trip to `node`; zero for this node, or if none is known.
+    fn round_trip(&self, node: NodeId) -> Duration;
 
     /// Waits for a permit to send a snapshot. Few are sent at a time, in the order of the requests.
     fn acquire_snapshot_permit(&self) -> BoxFuture<'static, SnapshotPermit> {

@@ -1,7 +1,8 @@
 //! Waits until a replica may serve a read at the requested consistency level.
 //!
-//! * A **linearizable** read joins a *read round*, in which a quorum confirms the leader and its
-//!   commit index (`rounds.rs`). It then waits until this replica has applied that index.
+//! * A **linearizable** read has a quorum confirm the leader and its commit index, together with
+//!   the reads of other ranges (`confirmation.rs`), or else in a *read round* (`rounds.rs`). It
+//!   then waits until this replica has applied that index.
 //! * A **lease** read skips the confirmation while the *leader lease* is valid: a quorum has
 //!   recently promised to elect no other leader.
 //! * A **follower** read uses the local state at once, and reports a *staleness bound*, the
@@ -21,7 +22,7 @@ use holdfast_runtime::{BoxFuture, Deadline, sleep};
 
 use crate::error::ReadError;
 use crate::replica::Replica;
-use crate::rounds::{ReadIndex, ReadRounds};
+use crate::rounds::ReadIndex;
 
 /// Pause before the next round after one that found no leader or no quorum.
 const ROUND_RETRY: Duration = Duration::from_millis(20);
@@ -110,7 +111,7 @@ impl Replica {
             let (term, staleness) = match request.level {
                 ReadLevel::Linearizable => {
                     // `false`: the leader lease must not replace the confirmation.
-                    let found = self.by_round(&self.inner.rounds, false, request).await?;
+                    let found = self.by_round(false, request).await?;
                     (Term(found.term), None)
                 }
                 ReadLevel::Lease => {
@@ -162,18 +163,17 @@ impl Replica {
     /// leadership is lost meanwhile, a quorum round takes its place, which proves more.
     async fn by_lease(&self, request: &ReadRequest) -> Result<ReadIndex, ReadError> {
         if self.inner.leadership.is_leader() {
-            match self.by_round(&self.inner.lease_rounds, true, request).await {
+            match self.by_round(true, request).await {
                 Err(ReadError::NotLeader { .. }) => {}
                 result => return result,
             }
         }
-        self.by_round(&self.inner.rounds, false, request).await
+        self.by_round(false, request).await
     }
 
     /// Joins rounds until one succeeds and the log is applied here up to the index it found.
     async fn by_round(
         &self,
-        rounds: &ReadRounds,
         by_lease: bool,
         request: &ReadRequest,
     ) -> Result<ReadIndex, ReadError> {
@@ -181,7 +181,14 @@ impl Replica {
         let mut last = ReadError::Deadline;
         let _wait = stages::wait(Stage::Replication);
         loop {
-            match deadline.limit(rounds.join()).await {
+            let confirmed = async {
+                if by_lease {
+                    self.inner.lease_rounds.join().await
+                } else {
+                    self.inner.confirm_read().await
+                }
+            };
+            match deadline.limit(confirmed).await {
                 // `defect!` is true only if a test enables a seeded bug, in which the commit index
                 // need not be applied first.
                 Ok(Ok(found)) if by_lease && defect!(LEASE_READ_SKIPS_APPLY) => return Ok(found),
@@ -264,7 +271,7 @@ impl Replica {
         }
         let deadline = Deadline::after(PROOF_MAX.min(request.deadline.remaining()));
         let probe = ReadRequest { deadline, ..*request };
-        let proof = self.by_round(&self.inner.rounds, false, &probe).await;
+        let proof = self.by_round(false, &probe).await;
         let bound = self.bound();
         match (suffices(bound), proof) {
             (true, _) => Ok(bound),

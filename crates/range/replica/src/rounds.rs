@@ -1,4 +1,6 @@
-//! Read rounds: one confirmation of the leader, shared by all waiting linearizable reads.
+//! Read rounds, in which openraft confirms the leader for all waiting reads of one range.
+//!
+//! They serve lease reads, and the linearizable reads that `confirmation.rs` cannot confirm.
 //!
 //! A leader may have been deposed without knowing it, and would then return old data. In a *round*,
 //! it sends heartbeats, and a quorum confirms that it still leads. The result is the *read index*:
@@ -46,7 +48,7 @@ use crate::sleep::Sleep;
 use crate::unapplied::UnappliedTtls;
 
 /// Longest duration of one round, after which it is given up and its reads decide whether to retry.
-const ROUND_MAX: Duration = Duration::from_millis(1_000);
+pub(crate) const ROUND_MAX: Duration = Duration::from_millis(1_000);
 /// Longest wait of a round for the commit of the log entry in flight and of the next one.
 const COMMITS_AWAITED_MAX: Duration = DISK_HANG_TIMEOUT.saturating_mul(2);
 /// Longest duration of a read index request of a follower.
@@ -353,7 +355,7 @@ struct ProofState {
 }
 
 impl StalenessProofs {
-    fn add(&self, index: u64, began: Duration) {
+    pub(crate) fn add(&self, index: u64, began: Duration) {
         let mut state = self.0.lock();
         if state.pending.len() >= PROOFS_MAX {
             state.pending.pop_back();

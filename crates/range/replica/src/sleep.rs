@@ -42,6 +42,7 @@ use openraft::LinearizerOption;
 use openraft::async_runtime::WatchReceiver;
 use smallvec::SmallVec;
 
+use crate::awake::AwakeRanges;
 use crate::leadership::Role;
 use crate::options::Timings;
 use crate::raft::RaftHandle;
@@ -98,6 +99,9 @@ pub(crate) struct Sleep {
     clock: Arc<dyn Clock>,
     timings: Timings,
     idle_min: Duration,
+    awake_ranges: Arc<AwakeRanges>,
+    /// Whether the next entry has a request. The replica's own commands keep no range awake.
+    has_request: AtomicBool,
     /// `None` while the range is busy. A lock, since responses arrive on other threads.
     idle: Mutex<Option<IdleRange>>,
     /// Whether this replica leads and sleeps. Changes under the lock.
@@ -118,7 +122,7 @@ impl Sleep {
         raft: &RaftHandle,
         network: &Arc<NetworkShared>,
         clock: &Arc<dyn Clock>,
-        timings: &Timings,
+        awake_ranges: Arc<AwakeRanges>,
     ) -> Arc<Self> {
         network.acks.follow(raft);
         Arc::new(Self {
@@ -126,7 +130,9 @@ impl Sleep {
             timers: Timers::new(raft.clone()),
             network: network.clone(),
             clock: clock.clone(),
-            timings: timings.clone(),
+            timings: network.timings.clone(),
+            awake_ranges,
+            has_request: AtomicBool::new(false),
             // `squeezed!` returns the first value, unless a simulation selects the second.
             idle_min: squeezed!("calm before sleep", IDLE_MIN, Duration::from_millis(200)),
             idle: Mutex::default(),
@@ -148,9 +154,17 @@ impl Sleep {
         }
     }
 
+    /// Notes that a request is about to be proposed.
+    pub(crate) fn note_request(&self) {
+        self.has_request.store(true, Ordering::Relaxed);
+    }
+
     /// Wakes the leader for an entry. openraft accepts entries only while a quorum has responded
     /// within the lease, so a leader that has slept has a quorum confirm it first.
     pub(crate) async fn wake_for_entry(&self) {
+        if self.has_request.swap(false, Ordering::Relaxed) {
+            self.awake_ranges.note_entry(self.network.range);
+        }
         self.note_activity();
         if !self.has_slept() {
             return;
@@ -229,11 +243,12 @@ impl Sleep {
         self.busy_at_nanos.store(now, Ordering::Release);
     }
 
-    /// Whether the range has been idle for a while, and its leader has begun no transfer.
+    /// Whether the range has been idle for a while, has begun no transfer, and is not kept awake.
     fn wants_sleep(&self, term: Term) -> bool {
         let busy_at = Duration::from_nanos(self.busy_at_nanos.load(Ordering::Acquire));
         self.clock.monotonic().saturating_sub(busy_at) >= self.idle_min
             && self.transfer_term.load(Ordering::Acquire) != term.0
+            && !self.awake_ranges.contains(self.network.range)
     }
 
     fn wake(&self, idle: &mut Option<IdleRange>) {

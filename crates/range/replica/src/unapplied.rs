@@ -105,6 +105,12 @@ impl UnappliedTtls {
         Pending { all: self.clone(), end_ms }
     }
 
+    /// Whether an entry is in flight whose data may have expired before `upto_ms()`.
+    pub(crate) fn has_expiring_before(&self, upto_ms: impl FnOnce() -> u64) -> bool {
+        let first_ms = self.0.borrow().iter().copied().min();
+        first_ms.is_some_and(|first_ms| first_ms < upto_ms())
+    }
+
     /// Waits until no entry is in flight whose data may have expired before `upto_ms()`.
     pub(crate) async fn await_expiring_before(&self, upto_ms: impl FnOnce() -> u64) {
         if self.0.borrow().is_empty() {

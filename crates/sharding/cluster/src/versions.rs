@@ -101,6 +101,8 @@ pub(crate) const APPLY_SPLITS: u32 = 3;
 pub const SUMMARIES: u32 = 5;
 /// The first version in which the reads that one node forwards to another share a gRPC stream.
 pub const READ_STREAMS: u32 = 6;
+/// The first version in which one request confirms the leaders of many ranges for their reads.
+pub const READ_CONFIRMATIONS: u32 = 7;
 
 /// The remedy for a cluster whose version is too old for a request.
 pub(crate) const OLD_VERSION: &str =

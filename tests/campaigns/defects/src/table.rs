@@ -315,6 +315,14 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
         &[replica("reads", "staleness_bound_includes_the_delay_of_the_read_index")],
     ),
     (
+        d::VOTE_PUBLISHED_LATE,
+        &[replica("confirmations", "voter_of_a_later_leader_does_not_confirm_the_previous_one")],
+    ),
+    (
+        d::LEARNER_COUNTED,
+        &[replica("confirmations", "learner_does_not_count_toward_the_majority_of_a_read")],
+    ),
+    (
         d::TOKEN_NOT_AWAITED,
         &[replica("reads", "a_token_is_served_only_where_its_point_is_reached")],
     ),

@@ -1155,7 +1155,7 @@ pub struct Message {
     pub id: u64,
     #[prost(
         oneof = "message::Body",
-        tags = "10, 11, 12, 13, 14, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33"
+        tags = "10, 11, 12, 13, 14, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35"
     )]
     pub body: ::core::option::Option<message::Body>,
 }
@@ -1207,6 +1207,11 @@ pub mod message {
         SharedHeartbeat(super::SharedHeartbeat),
         #[prost(message, tag = "33")]
         SharedHeartbeatResponse(super::SharedHeartbeatResponse),
+        /// From reactor to reactor, for the linearizable reads of many ranges. From cluster version 7.
+        #[prost(message, tag = "34")]
+        Confirm(super::ConfirmRequest),
+        #[prost(message, tag = "35")]
+        ConfirmResponse(super::ConfirmResponse),
     }
 }
 /// Ranges that the sender leads and that have nothing to do. Once all members accept this, it takes
@@ -1240,6 +1245,40 @@ pub struct SharedHeartbeatResponse {
     /// leaders have to wake up. All others neither vote nor campaign for the length of a lease.
     #[prost(uint64, repeated, tag = "1")]
     pub refused_range_ids: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConfirmRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub ranges: ::prost::alloc::vec::Vec<ConfirmRange>,
+}
+/// Asks a replica whether its vote is still for this leader.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfirmRange {
+    #[prost(uint64, tag = "1")]
+    pub range_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub to_replica: u64,
+    #[prost(uint64, tag = "3")]
+    pub term: u64,
+    #[prost(uint64, tag = "4")]
+    pub leader: u64,
+    /// The entry with the voters that the sender counts. The leader refuses if it has others.
+    #[prost(message, optional, tag = "5")]
+    pub membership: ::core::option::Option<LogId>,
+}
+/// One result for each range of the request, in its order.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConfirmResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub results: ::prost::alloc::vec::Vec<ConfirmResult>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfirmResult {
+    #[prost(bool, tag = "1")]
+    pub is_confirmed: bool,
+    /// From the leader only: an entry of its own, beyond which no replica has applied.
+    #[prost(uint64, tag = "2")]
+    pub commit_index: u64,
 }
 /// The pieces of a session follow one another; together they are one encoded Message.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

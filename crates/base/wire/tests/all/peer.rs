@@ -41,7 +41,7 @@ messages! {
     ForwardStages ForwardTxn ForwardTxnResult ForwardUnchanged ForwardVersions ForwardWatchRequest
     ForwardWatchResponse FoundRequest FoundResponse Frame HandshakeRequest HandshakeResponse Hello
     HighestIds JoinRequest JoinResponse KeyspacePort LedRange LogEntry LogId LogRun Message
-    OverQuota RateDemand RateDemands
+    ConfirmRange ConfirmRequest ConfirmResponse ConfirmResult OverQuota RateDemand RateDemands
     NodeReport NodeSilence NodeSurvey Piece RangeSize Reach ReadIndexRequest ReadIndexResponse
     ReadMapRequest RecoverRequest RecoverResponse RecoveryFence RecoveryNotes RecoveryRecord Refusal
     ReleaseStep ReplicaSurvey ReportRequest Rewrite SessionEnd SessionOpen SharedHeartbeat

@@ -492,6 +492,8 @@ impl Machine {
         // A job that waits for its rate would block the only thread, and with it the clock.
         config.engine.rewrite_bytes_per_second = 0;
         config.engine.index_bytes = MIB;
+        // Clusters have few ranges here, which must sleep as those of large ones do.
+        config.raft.awake_ranges = 0;
         config.journal.segment_bytes = self.options.segment_bytes;
         config.journal.limit_bytes = self.options.segments_max * self.options.segment_bytes;
         config.journal.cache_bytes = MIB;

@@ -55,6 +55,7 @@ impl ReplicaState {
         if !self.health.is_healthy() {
             return Err(ProposeError::Stopped);
         }
+        self.sleep.note_request();
         // The paths that may wait are boxed, so that the state of a put stays small.
         if let Some(step @ (Prepare(_) | Decide(_) | Finish(_))) = operations(command).next() {
             return Box::pin(self.propose_step(command, step, deadline, waited, recheck)).await;

@@ -176,6 +176,11 @@ impl Leadership {
         self.is_distrusted.load(Ordering::Acquire)
     }
 
+    /// Returns `of` for the node of each voter.
+    pub(crate) fn map_voters<T>(&self, of: impl Fn(NodeId) -> T) -> Vec<T> {
+        self.members.lock().iter().copied().map(of).collect()
+    }
+
     /// Whether this node hosts the only voter.
     pub(crate) fn is_only_voter(&self) -> bool {
         *self.members.lock() == [self.node]

@@ -21,6 +21,7 @@
 mod backpressure;
 mod gate;
 mod packer;
+mod pipeline;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};

@@ -3,7 +3,8 @@
 //! A *command* is one write request. The packer is one task of the replica. It waits until its
 //! thread has nothing else to do, or at most a moment, and then puts all queued commands into one
 //! entry. Only a few entries are in flight at once, and commands that arrive meanwhile wait for the
-//! next. Batches thus grow with the load, and a single client never waits for a timer.
+//! next. Batches thus grow with the load, and a single client never waits for a timer. On a long
+//! link, more entries are in flight (`pipeline.rs`).
 //!
 //! The *proposer* is the other end of the queue, where callers submit a `Proposal`: a command with
 //! the channel for its outcome. The timestamp of an entry advances the replicated clock by which
@@ -25,6 +26,7 @@ use openraft::errors::ClientWriteError;
 use smallvec::SmallVec;
 use tokio::sync::{Notify, mpsc};
 
+use super::pipeline::{self, SPACED_ENTRIES_MAX};
 use super::{Backpressure, Committed, Proposal, ProposedSplit, Proposer, Responder, leader_of};
 use crate::admission::journal_reserve;
 use crate::error::ProposeError;
@@ -34,6 +36,7 @@ use crate::options::{
     ENTRIES_IN_FLIGHT_MAX, ENTRY_BYTES_MAX, PIPELINE_BYTES_MIN, PIPELINE_COMMANDS_MIN,
 };
 use crate::raft::RaftHandle;
+use crate::raft::network::NetworkShared;
 use crate::raft::types::{Callback, EncodedCommands, TypeConfig, WriteResult};
 use crate::removals::KEYS_PER_ENTRY_MAX;
 use crate::sleep::Sleep;
@@ -75,7 +78,7 @@ impl InFlight {
 
     fn begin(self: &Arc<Self>) -> InFlightGuard {
         let before = self.entries.fetch_add(1, Ordering::AcqRel);
-        assert!(before < ENTRIES_IN_FLIGHT_MAX, "the entries in flight are limited");
+        assert!(before < SPACED_ENTRIES_MAX, "the entries in flight are limited");
         InFlightGuard(self.clone())
     }
 }
@@ -162,6 +165,9 @@ pub(crate) struct Packer {
     lease: Duration,
     clock: Arc<dyn Clock>,
     journal: Arc<Journal>,
+    network: Arc<NetworkShared>,
+    /// Monotonic time at which the last entry was proposed.
+    proposed_at: Duration,
     /// Wakes the leader of an idle range before an entry is proposed.
     sleep: Arc<Sleep>,
     batch: Batch,
@@ -176,7 +182,7 @@ impl Packer {
         proposer: &Proposer,
         lease: Duration,
         clock: Arc<dyn Clock>,
-        journal: Arc<Journal>,
+        network: Arc<NetworkShared>,
         sleep: Arc<Sleep>,
     ) -> Self {
         let leadership = proposer.leadership.clone();
@@ -193,7 +199,9 @@ impl Packer {
             unapplied: proposer.unapplied.clone(),
             lease,
             clock,
-            journal,
+            journal: network.journal.clone(),
+            network,
+            proposed_at: Duration::ZERO,
             sleep,
             batch,
             singles,
@@ -244,16 +252,32 @@ impl Packer {
     /// reconnects, and commands must not wait behind them, because another leader would accept
     /// them.
     async fn await_capacity(&self, bytes: usize) -> bool {
-        while self.in_flight.has(self.batch.entries_max()) || self.is_log_full(bytes) {
+        while let Some(wait) = self.capacity_wait(bytes) {
             if !self.may_commit() {
                 return false;
             }
             // The waiting commands may free space, so the range must not count as idle.
             self.sleep.note_activity();
             // Notified or timed out, the loop checks again.
-            let _ = timeout(LEASE_POLL, self.in_flight.completed.notified()).await;
+            let _ = timeout(wait, self.in_flight.completed.notified()).await;
         }
         true
+    }
+
+    /// Returns the time until it is worth checking again, unless an entry may be proposed now.
+    fn capacity_wait(&self, bytes: usize) -> Option<Duration> {
+        if self.is_log_full(bytes) || self.in_flight.has(SPACED_ENTRIES_MAX) {
+            return Some(LEASE_POLL);
+        }
+        if !self.in_flight.has(self.batch.entries_max()) {
+            return None;
+        }
+        let round_trips = self.leadership.map_voters(|node| self.network.peers.round_trip(node));
+        let Some(interval) = pipeline::interval(pipeline::quorum_round_trip(round_trips)) else {
+            return Some(LEASE_POLL);
+        };
+        let left = (self.proposed_at + interval).saturating_sub(self.clock.monotonic());
+        (!left.is_zero()).then(|| left.min(LEASE_POLL))
     }
 
     /// Whether the journal has no space for an entry, not even for one that frees space: openraft's
@@ -342,6 +366,7 @@ impl Packer {
         };
         // Packing may yield, and reads must know of the entry's TTLs from its timestamp on.
         let guard = self.in_flight.begin();
+        self.proposed_at = self.clock.monotonic();
         let pending =
             self.batch.lifetime_ms.map(|ms| self.unapplied.add(stamp_ms.saturating_add(ms)));
         let envelope = self.batch.pack(stamp_ms, lag_ms).await;

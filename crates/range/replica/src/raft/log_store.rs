@@ -29,6 +29,7 @@ use crate::options::ENTRY_BYTES_MAX;
 use crate::promises::{self, Promise};
 use crate::raft::codec;
 use crate::raft::disk_wait::DiskWait;
+use crate::raft::published::Published;
 use crate::raft::tail::LogTail;
 use crate::raft::types::{Entry, LogId, Payload, TypeConfig, Vote};
 
@@ -51,6 +52,8 @@ pub(crate) struct LogStore {
     pub(crate) group: GroupId,
     /// The last appended, synced and committed indexes.
     pub(crate) tail: Arc<LogTail>,
+    /// The vote, commit and membership by which reads are confirmed.
+    pub(crate) published: Arc<Published>,
     /// Decides whether a storage error stops the replica or the process.
     pub(crate) health: Arc<Health>,
     /// Times the waits for the disk, to detect one that hangs.
@@ -355,6 +358,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        self.published.set_vote(vote.leader_id);
         let bytes = codec::encode_vote(vote);
         // That the candidate has won is no new promise: no vote lies between the two, and the boot
         // delay protects its lease. Its entries follow this record in the journal.
@@ -373,6 +377,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
+        self.published.raise_committed(committed);
         let Some(committed) = committed else { return Ok(()) };
         let position = codec::to_journal(&committed);
         self.tail.committed(position.index);
@@ -397,6 +402,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let entries: SmallVec<InlineEntries> = entries.into_iter().map(entry).collect();
         if let Some(split) = entries.iter().rfind(|entry| codec::is_split(&entry.payload)) {
             self.tail.split_at(split.position.index);
+        }
+        if let Some(change) = entries.iter().rfind(|entry| codec::is_membership(&entry.payload)) {
+            self.published.note_membership(codec::from_journal(change.position));
         }
         let last = entries.last().map(|entry| entry.position);
         let mut all_done = Some(self.completion(Some(flushed), last));

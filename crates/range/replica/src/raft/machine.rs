@@ -82,10 +82,10 @@ const EXPIRED_VISIBLE_MAX_MS: u64 = 100;
 /// Range time after which a failed lookup in the expiry index is retried, milliseconds.
 const LOOKUP_RETRY_MS: u64 = 1_000;
 
-/// Maximum number of batches for which a read waits until expired data is removed. An `Expire` is
-/// in flight all that time, so expired data is shown after that only if more than a thousand leases
+/// Maximum number of `Expire`s for which a read waits until expired data is removed. One is in
+/// flight all that time, so expired data is shown after that only if more than a thousand leases
 /// expire at once, or if the range refuses all commands.
-const BATCHES_AWAITED_MAX: usize = 64;
+const EXPIRES_AWAITED_MAX: u64 = 18;
 
 /// The range time at which something is due next; one thread looks it up, while another lowers it.
 struct NextExpiry {
@@ -144,6 +144,8 @@ pub(crate) struct ApplyProgress {
     looked_up: watch::Sender<()>,
     /// Notified when a read waits for the range clock to advance.
     pub(crate) clock_wanted: Notify,
+    /// The number of this replica's `Expire`s that were applied or refused.
+    pub(crate) expires_ended: AtomicU64,
     /// Notified when the history has to be shortened to `history_bytes_max`.
     pub(crate) history_too_large: Notify,
     pub(crate) history_bytes_max: AtomicU64,
@@ -173,6 +175,7 @@ impl ApplyProgress {
             due_earlier: Notify::new(),
             looked_up: watch::Sender::new(()),
             clock_wanted: Notify::new(),
+            expires_ended: AtomicU64::new(0),
             history_too_large: Notify::new(),
             history_bytes_max: AtomicU64::new(u64::MAX),
             captures: Captures::default(),
@@ -237,7 +240,7 @@ impl ApplyProgress {
     /// by this leader's clock. An `Expire` follows at once if something is due, so there is nothing
     /// to wait for, unless the process was paused or commits take long.
     ///
-    /// Ends after [`BATCHES_AWAITED_MAX`], whatever is shown then, but not while nothing can be
+    /// Ends after [`EXPIRES_AWAITED_MAX`], whatever is shown then, but not while nothing can be
     /// committed. Cost: one comparison if nothing is ever due, a read of the clock otherwise.
     pub(crate) async fn await_overdue_expiry(&self) {
         if self.due_ms() == u64::MAX {
@@ -249,15 +252,21 @@ impl ApplyProgress {
         }
         let mut applied = self.applied.subscribe();
         let mut looked_up = self.looked_up.subscribe();
-        let mut batches = 0;
-        while batches < BATCHES_AWAITED_MAX && self.has_visible_expired(upto_ms) {
+        let expires = || self.expires_ended.load(Ordering::Acquire);
+        let end = expires() + EXPIRES_AWAITED_MAX;
+        while expires() < end && self.has_visible_expired(upto_ms) {
             self.clock_wanted.notify_one();
             // Both senders live as long as `self`.
             tokio::select! {
-                _ = applied.changed() => batches += 1,
+                _ = applied.changed() => {}
                 _ = looked_up.changed() => {}
             }
         }
+    }
+
+    /// Whether [`Self::await_overdue_expiry`] would wait.
+    pub(crate) fn has_overdue_expiry(&self) -> bool {
+        self.due_ms() != u64::MAX && self.has_visible_expired(self.expiry_cutoff_ms())
     }
 
     /// Returns the range time before which data must have expired for this leader not to show it.

@@ -37,6 +37,7 @@ pub(crate) mod late_commits;
 pub(crate) mod log_store;
 pub(crate) mod machine;
 pub(crate) mod network;
+pub(crate) mod published;
 pub(crate) mod queue;
 pub(crate) mod reopened;
 pub(crate) mod runtime;

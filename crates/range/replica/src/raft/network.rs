@@ -42,6 +42,7 @@ use crate::raft::acks::QuorumAcks;
 use crate::raft::catch_ups::{NO_PROGRESS_MAX, SnapshotCatchUps};
 use crate::raft::convert;
 use crate::raft::disk_wait::DiskWait;
+use crate::raft::published::Published;
 use crate::raft::session::{RetentionCheck, SessionStream};
 use crate::raft::snapshot::{self, OutgoingSnapshot, SnapshotPayload};
 use crate::raft::tail::LogTail;
@@ -108,6 +109,8 @@ pub(crate) struct NetworkShared {
     pub(crate) forks: ForkDetector,
     /// The end of the log, and the index up to which it is committed.
     pub(crate) tail: Arc<LogTail>,
+    /// The vote, commit and membership by which reads are confirmed.
+    pub(crate) published: Arc<Published>,
     pub(crate) time: LeaderClock,
     /// The replica's role, term and known leader.
     pub(crate) leadership: Arc<Leadership>,
@@ -298,12 +301,16 @@ impl NetBackoff<TypeConfig> for Network {
 impl NetStreamAppend<TypeConfig> for Network {
     fn stream_append<'s, S>(
         &'s mut self,
-        mut input: S,
+        input: S,
         option: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult, RpcError>>, RpcError>>
     where
         S: Stream<Item = AppendEntries> + OptionalSend + Unpin + 'static,
     {
+        let published = self.shared.published.clone();
+        let mut input = input.inspect(move |request| {
+            published.raise_committed(request.leader_commit);
+        });
         Box::pin(async move {
             let ttl = option.hard_ttl();
             let action = RPCTypes::AppendEntries;

@@ -42,6 +42,7 @@ use crate::health::Health;
 use crate::leadership::{LastStamp, Leadership};
 use crate::options::Timings;
 use crate::peers::PeerAddress;
+use crate::raft::published::Published;
 use crate::split::SplitHost;
 use crate::split::seed::{SeedAttempt, Seeder};
 
@@ -184,6 +185,7 @@ fn new_log(journal: &Arc<Journal>, health: &Arc<Health>) -> LogStore {
         group: GROUP,
         health: health.clone(),
         tail: LogTail::new(0),
+        published: Published::new(None),
         disk_wait: DiskWait::new(Arc::new(RealClock)),
         batcher: AppendBatcher::at_once(),
         reads: Pool::inline(),

@@ -27,6 +27,7 @@ use tokio::sync::watch;
 
 use crate::admission::Admission;
 use crate::apply_stall::ApplyStall;
+use crate::confirmation::UnconfirmedReads;
 use crate::contention::{AuthRecheck, ClaimWaitResult};
 use crate::elections;
 #[cfg(doc)]
@@ -103,7 +104,9 @@ pub(crate) struct ReplicaState {
     pub(crate) network: Arc<NetworkShared>,
     /// Batches commands into log entries.
     pub(crate) proposer: Proposer,
-    /// The queue of linearizable reads that wait for a quorum to confirm the leader.
+    /// The linearizable reads that wait for a quorum to confirm the leader.
+    pub(crate) unconfirmed: UnconfirmedReads,
+    /// The queue of those that need openraft for that.
     pub(crate) rounds: ReadRounds,
     /// The same for reads that may rely on the leader lease.
     pub(crate) lease_rounds: ReadRounds,

@@ -27,6 +27,7 @@ use tokio::sync::{mpsc, watch};
 use super::{Replica, ReplicaState};
 use crate::admission::Admission;
 use crate::apply_stall::ApplyStall;
+use crate::confirmation::UnconfirmedReads;
 use crate::deps::Deps;
 use crate::error::{Error, Result};
 use crate::force::{self, ForcedRecovery};
@@ -44,6 +45,7 @@ use crate::raft::disk_wait::DiskWait;
 use crate::raft::log_store::{self, LogStore};
 use crate::raft::machine::{self, ApplyProgress, Machine, SharedMachine};
 use crate::raft::network::{NetworkFactory, NetworkShared, PurgeHolds};
+use crate::raft::published::Published;
 use crate::raft::runtime::{self, Context};
 use crate::raft::staging::StagingArea;
 use crate::raft::tail::LogTail;
@@ -182,8 +184,7 @@ async fn open_on_reactor(
     let leadership = new_leadership(&options, &deps, &state, &health, inherited_state);
     let progress = new_progress(&options, deps.watch_history.clone(), &reader, &leadership);
     let network = new_network(&options, &deps, &health, &leadership, &reader);
-    let disk_wait = network.disk_wait.clone();
-    let log = new_log(group, &deps, &health, (&network.tail, &disk_wait));
+    let log = new_log(group, &deps, &network);
     let (tasks, factory) = (Tasks::new(), NetworkFactory(network.clone()));
     let machine = new_machine(state, (&options, &deps), &progress, &health, &tasks, &network.tail);
     let (state, is_open) = (machine.state.clone(), machine.seeder.is_open.clone());
@@ -196,7 +197,7 @@ async fn open_on_reactor(
     let (proposer, proposals) = new_proposer(&options, &deps, &leadership, &reader, &network.tail);
     let inner = Arc::new(ReplicaState {
         group,
-        sleep: Sleep::new(&raft, &network, &deps.clock, &options.timings),
+        sleep: Sleep::new(&raft, &network, &deps.clock, deps.awake_ranges.clone()),
         staging: new_staging(&options, &deps),
         journal: deps.journal,
         engine: deps.engine,
@@ -215,12 +216,13 @@ async fn open_on_reactor(
         progress,
         leadership,
         health,
-        disk_wait,
+        disk_wait: network.disk_wait.clone(),
         apply_stall: ApplyStall::default(),
         commit_stall: ApplyStall::default(),
         has_ended: Arc::default(),
         network,
         proposer,
+        unconfirmed: UnconfirmedReads::new(deps.read_confirmer),
         rounds,
         lease_rounds,
         proofs: Arc::default(),
@@ -253,18 +255,14 @@ fn may_have_granted_lease(
     is_possible && journal.vote(group).is_some() && !defect!(VOTER_FORGETS_LEASE)
 }
 
-fn new_log(
-    group: GroupId,
-    deps: &Deps,
-    health: &Arc<Health>,
-    (tail, disk_wait): (&Arc<LogTail>, &Arc<DiskWait>),
-) -> LogStore {
+fn new_log(group: GroupId, deps: &Deps, network: &NetworkShared) -> LogStore {
     LogStore {
         journal: deps.journal.clone(),
         group,
-        tail: tail.clone(),
-        health: health.clone(),
-        disk_wait: disk_wait.clone(),
+        tail: network.tail.clone(),
+        published: network.published.clone(),
+        health: network.health.clone(),
+        disk_wait: network.disk_wait.clone(),
         batcher: deps.append_batcher.clone(),
         reads: deps.apply_pools.reads.clone(),
         durable_vote: None,
@@ -399,6 +397,8 @@ fn new_network(
 ) -> Arc<NetworkShared> {
     let group = GroupId { range: options.range, replica: options.replica };
     let last = deps.journal.log_state(group).last;
+    // If it cannot be decoded, openraft refuses it as well.
+    let vote = deps.journal.vote(group).and_then(|bytes| codec::decode_vote(&bytes).ok());
     let clock = leadership.clone();
     Arc::new(NetworkShared {
         peers: deps.peers.clone(),
@@ -422,6 +422,7 @@ fn new_network(
         health: health.clone(),
         forks: ForkDetector::new(group, deps, reader.clone(), health.clone()),
         tail: LogTail::new(last.map_or(0, |position| position.index)),
+        published: Published::new(vote.map(|vote| vote.leader_id)),
         time: Arc::new(move || clock.leader_time_ms()),
         leadership: leadership.clone(),
         acks: QuorumAcks::new(deps.clock.clone(), options.timings.election_max, leadership.clone()),
@@ -475,10 +476,10 @@ impl ReplicaState {
         let lease = self.options.timings.election_max;
         let raft = self.raft.clone();
         let clock = self.clock.clone();
-        let journal = self.journal.clone();
+        let network = self.network.clone();
         let sleep = self.sleep.clone();
         let packer =
-            Packer::new(queues.proposals, raft, &self.proposer, lease, clock, journal, sleep);
+            Packer::new(queues.proposals, raft, &self.proposer, lease, clock, network, sleep);
         self.spawn_as(TaskClass::Replica, packer.run());
         let lease = Confirmation::Lease(self.options.timings.lease_ack_age_max());
         self.spawn_rounds(queues.reads, Confirmation::Quorum);

@@ -17,8 +17,9 @@ use holdfast_model::{
     ClusterId, History, KeyspaceId, NodeId, RangeEpoch, RangeId, ReplicaId, Span,
 };
 use holdfast_replica::{
-    Admission, AppendBatcher, ApplyPools, Committed, Deps, FatalHook, ForcedRecovery, Peers,
-    ProposeError, ReadError, ReadLevel, ReadRequest, Replica, ReplicaOptions, Role, WatchHistory,
+    Admission, AppendBatcher, ApplyPools, AwakeRanges, Committed, Deps, FatalHook, ForcedRecovery,
+    Peers, ProposeError, ReadConfirmer, ReadError, ReadLevel, ReadRequest, Replica, ReplicaOptions,
+    Role, WatchHistory,
 };
 use holdfast_runtime::{Deadline, Handle, Pool, sleep, spawn, timeout};
 use holdfast_wire::peer::v1::SharedHeartbeat;
@@ -520,12 +521,12 @@ pub async fn open_node(
     }
     let engine = open_engine(&any_disk, &entropy, &options.dir, &journal)?;
     spawn(run_jobs(engine.clone(), stop.clone(), engine_stalls.subscribe()));
-    let ended = fatal.clone();
-    let landings = AppendBatcher::on(&journal, [Handle::current()]);
-    let family = Arc::new(Family::of(&journal, options.node));
+    let (ended, family) = (fatal.clone(), Arc::new(Family::of(&journal, options.node)));
     let deps = Deps {
         journal: journal.clone(),
-        append_batcher: landings[0].clone(),
+        append_batcher: AppendBatcher::on(&journal, [Handle::current()]).remove(0),
+        awake_ranges: AwakeRanges::new(peers.awake_ranges()),
+        read_confirmer: ReadConfirmer::on(&Handle::current(), peers.clone(), clock.clone()),
         engine: engine.clone(),
         peers,
         split_host: family.clone(),

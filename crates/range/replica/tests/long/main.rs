@@ -5,6 +5,7 @@
 mod captures;
 mod clocks;
 mod cluster;
+mod confirmations;
 mod contention;
 mod damage;
 mod elections;

@@ -58,6 +58,14 @@ pub struct Net {
     /// Nodes of a release that knows neither shared heartbeats nor the runs of a log.
     pub old: Mutex<BTreeSet<NodeId>>,
     pub read_indexes: AtomicUsize,
+    /// Requests to confirm a leader from published votes.
+    pub confirmations: AtomicUsize,
+    /// Additional delay of their responses.
+    pub slow_confirmations: Mutex<Duration>,
+    /// Whether they fail, so that every read needs a round.
+    pub refuses_confirmations: AtomicBool,
+    /// The number of ranges that the nodes which boot from now on keep awake.
+    pub awake_ranges: AtomicUsize,
     /// Additional delay of the next answer with a read index.
     pub slow_read_index: Mutex<Option<Duration>>,
     pub snapshots: AtomicUsize,
@@ -125,8 +133,16 @@ impl Net {
         self.deaf.lock().insert(id);
     }
 
+    fn has_only_rounds(&self) -> bool {
+        self.refuses_confirmations.load(Ordering::Relaxed) || !self.old.lock().is_empty()
+    }
+
     fn is_deaf(&self, id: NodeId) -> bool {
         self.deaf.lock().contains(&id)
+    }
+
+    pub fn round_trip(&self) -> Duration {
+        2 * self.latency()
     }
 
     /// Returns the time that a message takes.
@@ -178,6 +194,10 @@ impl End {
     pub fn sync_time(&self) -> impl Fn() -> Duration + Send + use<> {
         let (times, node) = (self.net().unwrap().sync_times.clone(), self.node);
         move || times.lock().get(&node).copied().unwrap_or_default()
+    }
+
+    pub fn awake_ranges(&self) -> usize {
+        self.net().unwrap().awake_ranges.load(Ordering::Relaxed)
     }
 
     fn net(&self) -> Result<Arc<Net>, PeerError> {
@@ -385,9 +405,39 @@ impl Peers for End {
         })
     }
 
+    /// There is one range, so the request has one part.
+    fn confirm_leaders(
+        &self,
+        node: NodeId,
+        request: peer::ConfirmRequest,
+        limit: Duration,
+    ) -> BoxFuture<'static, Result<peer::ConfirmResponse, PeerError>> {
+        let Some(net) = self.net().ok().filter(|net| !net.has_only_rounds()) else {
+            return Box::pin(async {
+                Err(PeerError::Unreachable("only rounds are served".into()))
+            });
+        };
+        net.confirmations.fetch_add(1, Ordering::Relaxed);
+        let late = net.slow_read_index.lock().take().unwrap_or(*net.slow_confirmations.lock());
+        let range = request.ranges[0];
+        let (from, to) = (ReplicaId(0), ReplicaId(range.to_replica));
+        let to =
+            PeerAddress { cluster: ClusterId(9), range: RangeId(range.range_id), from, to, node };
+        let sent = self.call(&to, move |replica| async move {
+            let results = vec![replica.confirm_leader(&range)];
+            sleep(late).await;
+            Ok(peer::ConfirmResponse { results })
+        });
+        Box::pin(async move { timeout(limit, sent).await.unwrap_or(Err(PeerError::Timeout)) })
+    }
+
     fn is_connected(&self, node: NodeId) -> bool {
         let is_there = |net: &Net| net.replicas.lock().values().any(|r| r.options().node == node);
         self.net().is_ok_and(|net| net.is_up(self.node, node) && is_there(&net))
+    }
+
+    fn round_trip(&self, node: NodeId) -> Duration {
+        self.net().ok().filter(|_| node != self.node).map_or(Duration::ZERO, |net| net.round_trip())
     }
 
     fn acquire_snapshot_permit(&self) -> BoxFuture<'static, SnapshotPermit> {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use holdfast_env::Clock;
 use holdfast_kv::command::Put;
 use holdfast_kv::{Command, Operation};
@@ -23,7 +24,7 @@ async fn a_linearizable_read_on_a_follower_sees_what_was_acknowledged_before_it(
         let seen = read(follower, "k", ReadLevel::Linearizable).await;
         assert_eq!(seen, Ok(Some(value.into())));
     }
-    assert!(cluster.net.read_indexes.load(Ordering::Relaxed) >= 20);
+    assert!(cluster.net.confirmations.load(Ordering::Relaxed) >= 20);
 }
 
 /// Returns a cluster with a follower that gets entries late, though it answers as quickly as ever.
@@ -67,7 +68,14 @@ async fn a_read_on_a_follower_that_learns_of_entries_late_waits_for_them() {
 
 #[tokio::test(start_paused = true)]
 async fn a_read_never_takes_the_answer_of_a_round_that_began_before_it() {
-    let (cluster, late) = one_learns_late(Duration::from_millis(20)).await;
+    for by_round in [false, true] {
+        let (cluster, late) = one_learns_late(Duration::from_millis(20)).await;
+        cluster.net.refuses_confirmations.store(by_round, Ordering::Relaxed);
+        read_beside_other_reads(&cluster, late).await;
+    }
+}
+
+async fn read_beside_other_reads(cluster: &Cluster, late: NodeId) {
     let follower = &cluster.nodes[&late];
     let ended = Arc::new(AtomicBool::new(false));
     // Other callers read all the time, so that a round is always under way.
@@ -97,43 +105,23 @@ async fn a_read_never_takes_the_answer_of_a_round_that_began_before_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reads_that_wait_together_share_rounds() {
+async fn reads_that_wait_together_share_a_confirmation_or_a_round() {
     let cluster = Cluster::start(3).await;
     cluster.put("k", "v").await;
-    let leader = cluster.leader().await;
-    let before = cluster.net.urgent_heartbeats.load(Ordering::Relaxed);
-    let readers: Vec<_> = (0..100)
-        .map(|_| {
-            let replica = leader.replica.clone();
-            let request = ReadRequest::new(ReadLevel::Linearizable, deadline());
-            spawn(async move { replica.read(&request).await.map(drop) })
-        })
-        .collect();
-    for reader in readers {
-        reader.await.unwrap().unwrap();
+    let (net, leader, follower) = (&cluster.net, cluster.leader().await, cluster.follower().await);
+    for (node, by_round, requests, most) in [
+        (leader, false, &net.confirmations, 2),
+        (follower, false, &net.confirmations, 1),
+        (leader, true, &net.urgent_heartbeats, 8),
+        (follower, true, &net.read_indexes, 3),
+    ] {
+        net.refuses_confirmations.store(by_round, Ordering::Relaxed);
+        let before = requests.load(Ordering::Relaxed);
+        let request = ReadRequest::new(ReadLevel::Linearizable, deadline());
+        try_join_all((0..100).map(|_| node.replica.read(&request))).await.map(drop).unwrap();
+        let sent = requests.load(Ordering::Relaxed) - before;
+        assert!((1..=most).contains(&sent), "100 reads took {sent} requests, not {most}");
     }
-    let probes = cluster.net.urgent_heartbeats.load(Ordering::Relaxed) - before;
-    assert!((1..=8).contains(&probes), "100 reads took {probes} probes to two followers");
-}
-
-#[tokio::test(start_paused = true)]
-async fn follower_reads_that_wait_together_share_a_question_to_the_leader() {
-    let cluster = Cluster::start(3).await;
-    cluster.put("k", "v").await;
-    let follower = cluster.follower().await;
-    let before = cluster.net.read_indexes.load(Ordering::Relaxed);
-    let readers: Vec<_> = (0..100)
-        .map(|_| {
-            let replica = follower.replica.clone();
-            let request = ReadRequest::new(ReadLevel::Linearizable, deadline());
-            spawn(async move { replica.read(&request).await.map(drop) })
-        })
-        .collect();
-    for reader in readers {
-        reader.await.unwrap().unwrap();
-    }
-    let asked = cluster.net.read_indexes.load(Ordering::Relaxed) - before;
-    assert!((1..=3).contains(&asked), "100 reads asked {asked} times");
 }
 
 #[tokio::test(start_paused = true)]
@@ -158,6 +146,7 @@ async fn a_round_whose_answer_is_late_holds_up_no_read_behind_it() {
 #[tokio::test(start_paused = true)]
 async fn a_read_does_not_wait_for_heartbeats_that_wait_for_those_of_other_ranges() {
     let cluster = Cluster::start(3).await;
+    cluster.net.refuses_confirmations.store(true, Ordering::Relaxed);
     cluster.put("k", "v").await;
     *cluster.net.heartbeat_batch.lock() = Duration::from_millis(100);
     let leader = cluster.leader().await;
@@ -216,7 +205,7 @@ async fn a_lease_read_on_a_follower_is_answered_by_a_quorum_round() {
         cluster.put("k", &value).await;
         assert_eq!(read(follower, "k", ReadLevel::Lease).await, Ok(Some(value.into())));
     }
-    assert!(cluster.net.read_indexes.load(Ordering::Relaxed) >= 5);
+    assert!(cluster.net.confirmations.load(Ordering::Relaxed) >= 5);
 }
 
 #[tokio::test(start_paused = true)]

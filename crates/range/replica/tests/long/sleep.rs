@@ -86,22 +86,44 @@ async fn a_sleeping_range_answers_its_first_request_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_linearizable_read_costs_a_sleeping_range_only_its_own_round() {
-    let cluster = sleeping().await;
-    let (leader, before) = (cluster.leader().await.replica.leader(), heartbeats(&cluster));
-    for node in cluster.nodes.values().cycle().take(12) {
-        assert_eq!(read(node, "k", ReadLevel::Linearizable).await, Ok(Some("old".into())));
-        cluster.pass(Duration::from_secs(1)).await;
+async fn a_linearizable_read_costs_a_sleeping_range_at_most_its_own_round() {
+    for (by_round, heartbeats_each) in [(false, 0), (true, 2)] {
+        let cluster = sleeping().await;
+        cluster.net.refuses_confirmations.store(by_round, Ordering::Relaxed);
+        let (leader, before) = (cluster.leader().await.replica.leader(), heartbeats(&cluster));
+        for node in cluster.nodes.values().cycle().take(12) {
+            assert_eq!(read(node, "k", ReadLevel::Linearizable).await, Ok(Some("old".into())));
+            cluster.pass(Duration::from_secs(1)).await;
+        }
+        assert_eq!(heartbeats(&cluster) - before, 12 * heartbeats_each);
+        assert_eq!(cluster.leader().await.replica.leader(), leader);
+        assert!(sleeps(&cluster));
     }
-    assert_eq!(heartbeats(&cluster) - before, 12 * 2);
-    assert_eq!(cluster.leader().await.replica.leader(), leader);
-    assert!(sleeps(&cluster));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_range_that_is_kept_awake_needs_no_round_before_a_write() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.net.awake_ranges.store(1, Ordering::Relaxed);
+    for id in (1..=3).map(NodeId) {
+        let (replica, disk) = cluster.crash(id, 100).await;
+        cluster.boot(id, replica, disk).await.unwrap();
+    }
+    cluster.pass(2 * CALM).await;
+    assert!(sleeps(&cluster), "the entries of a new leader keep the range awake");
+    cluster.put("k", "old").await;
+    cluster.pass(2 * CALM).await;
+    let rounds = || cluster.net.urgent_heartbeats.load(Ordering::Relaxed);
+    let before = rounds();
+    cluster.put("k", "new").await;
+    assert_eq!(rounds(), before);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_sleeping_leader_repeats_the_lost_heartbeats_of_a_read() {
     let cluster = sleeping().await;
     let (leader, began) = (cluster.leader().await, cluster.clock.monotonic());
+    cluster.net.refuses_confirmations.store(true, Ordering::Relaxed);
     cluster.net.lost_heartbeats.lock().extend(cluster.nodes.keys());
     let reading = async {
         assert_eq!(read(leader, "k", ReadLevel::Linearizable).await, Ok(Some("old".into())));

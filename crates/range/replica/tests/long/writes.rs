@@ -300,6 +300,27 @@ async fn a_second_entry_is_sent_meanwhile_only_if_the_first_carries_much() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn entries_follow_each_other_at_an_interval_on_a_long_link() {
+    // The interval is a twelfth of the round trip, or 10 ms.
+    for (commands, pause_ms, entries) in [(10, 11, 10), (10, 2, 3), (25, 11, 16)] {
+        let cluster = Cluster::start(3).await;
+        let leader = cluster.leader().await;
+        cluster.put("k", "v").await;
+        let last = || leader.replica.status().last_log.unwrap().0;
+        let before = last();
+        *cluster.net.delay.lock() = Duration::from_millis(59);
+        cluster.isolate(leader.id(), true);
+        for _ in 0..commands {
+            let replica = leader.replica.clone();
+            spawn(async move { replica.propose(&put("k", "v"), deadline()).await });
+            sleep(Duration::from_millis(pause_ms)).await;
+        }
+        sleep(Duration::from_millis(20)).await;
+        assert_eq!(last() - before, entries, "{commands} commands, one every {pause_ms} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn increments_retried_in_a_session_across_failovers_count_once() {
     let mut cluster = Cluster::start(3).await;
     let client = ClientId(77);

@@ -12,7 +12,8 @@ use super::harness::Running;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_range_sleeps_while_it_is_scraped_and_reports_its_leader() {
-    let nodes = Running::several(&[&[], &[], &[]]).await;
+    let sets = &["raft.awake_ranges=0"];
+    let nodes = Running::several(&[sets, sets, sets]).await;
     for Running { node, .. } in &nodes {
         let pages = HttpEndpoints::new(&Options::default());
         pages.set_running(node.gateway());

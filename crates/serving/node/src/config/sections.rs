@@ -287,16 +287,19 @@ pub struct RaftSection {
     pub election_min_ms: u64,
     /// Longest election timeout; also the leader's lease.
     pub election_max_ms: u64,
+    /// Number of the most recently written ranges of a node that do not sleep.
+    pub awake_ranges: u64,
 }
 
 impl Default for RaftSection {
     fn default() -> Self {
-        Self { heartbeat_ms: 250, election_min_ms: 500, election_max_ms: 700 }
+        Self { heartbeat_ms: 250, election_min_ms: 500, election_max_ms: 700, awake_ranges: 16 }
     }
 }
 
 impl RaftSection {
     pub(super) fn validate(&self) -> Result<(), ConfigError> {
+        within("raft.awake_ranges", self.awake_ranges, 0, 256)?;
         within("raft.heartbeat_ms", self.heartbeat_ms, 10, 10_000)?;
         within("raft.election_min_ms", self.election_min_ms, 2 * self.heartbeat_ms, 60_000)?;
         within("raft.election_max_ms", self.election_max_ms, self.election_min_ms + 1, 120_000)

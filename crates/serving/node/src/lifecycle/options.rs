@@ -31,6 +31,7 @@ pub(super) fn registry_options(config: &Config) -> RegistryOptions {
     RegistryOptions {
         data_dir: PathBuf::from(&config.node.data_dir),
         timings: timings(config),
+        awake_ranges: usize::try_from(config.raft.awake_ranges).unwrap_or(usize::MAX),
         node_bytes_max: config.admission.node_bytes_max,
         range_bytes_max: config.admission.range_bytes_max,
         journal: journal_options(config),

@@ -213,6 +213,7 @@ where
             Body::SessionEnd(_) => drop(self.sessions.remove(&message.id)),
             body @ (Body::Heartbeat(_)
             | Body::SharedHeartbeat(_)
+            | Body::Confirm(_)
             | Body::Vote(_)
             | Body::Transfer(_)
             | Body::ReadIndex(_)) => {

@@ -14,7 +14,8 @@ use holdfast_model::{NodeId, RangeId, ReplicaId};
 use holdfast_replica::{Replica, Role, SnapshotReceiver};
 use holdfast_wire::peer::v1::message::Body;
 use holdfast_wire::peer::v1::{
-    Refusal, Room, SnapshotData, SnapshotHeader, SnapshotOffer, SnapshotResult,
+    ConfirmRange, ConfirmRequest, ConfirmResponse, Refusal, Room, SnapshotData, SnapshotHeader,
+    SnapshotOffer, SnapshotResult,
 };
 use tokio::sync::mpsc;
 
@@ -33,6 +34,18 @@ impl Registry {
     /// registry is gone.
     pub fn inbound(&self) -> Arc<dyn InboundHandler> {
         Arc::new(RegistryHandler(Arc::downgrade(&self.inner)))
+    }
+
+    /// Responds for each range of `request` from what its replica has published.
+    fn confirm_leaders(&self, request: &ConfirmRequest) -> ConfirmResponse {
+        let (hosted, fence) = (self.hosted(), self.inner.deps.identity.fence());
+        let confirm = |range: &ConfirmRange| {
+            let id = RangeId(range.range_id);
+            let target = hosted.get(&id).filter(|it| it.group.replica.0 == range.to_replica);
+            let target = target.filter(|_| !fence.isolates(id));
+            target.map(|it| it.replica.confirm_leader(range)).unwrap_or_default()
+        };
+        ConfirmResponse { results: request.ranges.iter().map(confirm).collect() }
     }
 
     /// Returns the replica a message is for, if it is hosted here under exactly that id.
@@ -93,12 +106,15 @@ impl InboundHandler for RegistryHandler {
     }
 
     fn handle_request(&self, route: Route, body: Body) -> BoxFuture<'static, Body> {
-        if let Body::SharedHeartbeat(shared) = &body {
-            let response = match self.registry() {
-                Some(registry) => Body::SharedHeartbeatResponse(
-                    registry.handle_shared_heartbeat(route.node, shared),
+        if matches!(body, Body::SharedHeartbeat(_) | Body::Confirm(_)) {
+            let response = match (self.registry(), body) {
+                (Some(registry), Body::SharedHeartbeat(shared)) => Body::SharedHeartbeatResponse(
+                    registry.handle_shared_heartbeat(route.node, &shared),
                 ),
-                None => Body::Refusal(busy_refusal("the node has stopped")),
+                (Some(registry), Body::Confirm(request)) => {
+                    Body::ConfirmResponse(registry.confirm_leaders(&request))
+                }
+                _ => Body::Refusal(busy_refusal("the node has stopped")),
             };
             return Box::pin(async { response });
         }

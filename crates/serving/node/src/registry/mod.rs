@@ -54,8 +54,8 @@ use holdfast_lsm::{Engine, Shared};
 use holdfast_model::{ClusterId, NodeId, RangeDescriptor, RangeId};
 use holdfast_placement::Refusal;
 use holdfast_replica::{
-    Admission, AppendBatcher, ApplyPools, BULK_THREADS, Deps, Failure, FatalHook, HostedReplica,
-    Peers, Replica, ReplicaOptions, WatchHistory,
+    Admission, AppendBatcher, ApplyPools, AwakeRanges, BULK_THREADS, Deps, Failure, FatalHook,
+    HostedReplica, Peers, ReadConfirmer, Replica, ReplicaOptions, WatchHistory,
 };
 use holdfast_runtime::account::Accounts;
 use holdfast_runtime::{Deadline, Pool, Priority, Reactors, Stop, Workers};
@@ -195,9 +195,12 @@ struct RegistryState {
     apply_pools: ApplyPools,
     store: NodeStorage,
     admission: Arc<Admission>,
+    awake_ranges: Arc<AwakeRanges>,
     watch_history: Arc<WatchHistory>,
     /// Batch the replicas' appends to the journal; one for each reactor.
     append_batchers: Vec<AppendBatcher>,
+    /// Batch the confirmations of the replicas' reads; one for each reactor.
+    read_confirmers: Vec<ReadConfirmer>,
     replicas: ArcSwap<BTreeMap<RangeId, Arc<HostedReplica>>>,
     /// Damaged replicas, which never run again, with the reason.
     retired: holdfast_env::lock::Mutex<BTreeMap<GroupId, String>>,
@@ -252,13 +255,18 @@ impl Registry {
         noting.await.map_err(|_| RegistryError::Stopped)?.map_err(io::Error::other)?;
         let forked = store.clean_up_ranges_dir(&found.retired)?;
         let reactors = (0..deps.reactors.len()).map(|index| deps.reactors.handle(index).clone());
+        let confirmer = |reactor| {
+            ReadConfirmer::on(&reactor, deps.peers.clone(), deps.environment.clock.clone())
+        };
         let inner = RegistryState {
+            read_confirmers: reactors.clone().map(confirmer).collect(),
             append_batchers: AppendBatcher::on(&store.journal, reactors),
             apply_pools: apply_pools(&deps.workers, deps.reactors.len())?,
             admission: Admission::new(
                 "too many bytes are in flight on the node",
                 options.node_bytes_max,
             ),
+            awake_ranges: AwakeRanges::new(options.awake_ranges),
             watch_history: WatchHistory::new(WATCH_HISTORY_BYTES),
             replicas: ArcSwap::default(),
             retired: holdfast_env::lock::Mutex::default(),
@@ -361,11 +369,12 @@ impl Registry {
     fn deps_for(&self, engine: &Arc<Engine>, group: GroupId) -> Deps {
         let inner = &self.inner;
         let (fatal, bad_sectors) = (inner.deps.fatal.clone(), inner.store.bad_sectors.clone());
+        let reactor = reactor_of(group.range, inner.append_batchers.len());
         Deps {
             journal: inner.store.journal.clone(),
-            append_batcher: inner.append_batchers
-                [reactor_of(group.range, inner.append_batchers.len())]
-            .clone(),
+            append_batcher: inner.append_batchers[reactor].clone(),
+            read_confirmer: inner.read_confirmers[reactor].clone(),
+            awake_ranges: inner.awake_ranges.clone(),
             engine: engine.clone(),
             peers: inner.deps.peers.clone(),
             split_host: Arc::new(RegistrySplitHost(Arc::downgrade(inner))),

@@ -13,6 +13,8 @@ pub struct RegistryOptions {
     pub data_dir: PathBuf,
     /// Timings of every replica.
     pub timings: Timings,
+    /// Number of the most recently written ranges that do not sleep.
+    pub awake_ranges: usize,
     /// Maximum bytes of Raft proposals in flight, for all ranges (shards) of the node together.
     pub node_bytes_max: u64,
     /// Bytes of proposals in flight, per range.

@@ -124,7 +124,8 @@ impl Running {
     pub async fn on_clock(clock: Arc<dyn Clock>) -> Self {
         let (machine, mut world) = (Stopped::empty(), world());
         world.environment.clock = clock;
-        let node = machine.try_start(world, false, &["runtime.reactors=2"]).await.unwrap();
+        let sets = ["runtime.reactors=2", "raft.awake_ranges=0"];
+        let node = machine.try_start(world, false, &sets).await.unwrap();
         Self { node, machine }
     }
 

@@ -12,7 +12,7 @@ use holdfast_replica::HostedReplica;
 use holdfast_runtime::spawn;
 use holdfast_testnode::eventually;
 
-use super::cluster::{cluster_on, three};
+use super::cluster::cluster_on;
 use super::harness::{Running, get, put};
 
 /// Returns a node's replicas, without that of range 0, which the nodes themselves use.
@@ -23,7 +23,7 @@ fn hosted(node: &Running) -> Vec<Arc<HostedReplica>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ranges_without_requests_sleep_serve_reads_and_wake_for_lost_nodes() {
-    let (_turn, mut nodes) = three().await;
+    let (_turn, mut nodes) = cluster_on([(); 3].map(|()| Arc::new(RealClock) as _)).await;
     for index in 0..24 {
         nodes[0].kv().await.put(put(format!("key-{index}"), "x")).await.unwrap();
     }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use holdfast_cluster::versions::READ_CONFIRMATIONS;
 use holdfast_model::{NodeId, RangeId, ReplicaId};
 use holdfast_replica::{PeerAddress, PeerError, Peers, Session, SnapshotPermit, SnapshotSource};
 use holdfast_wire::peer::v1 as wire;
@@ -54,12 +55,7 @@ impl Peers for Transport {
         node: NodeId,
         request: wire::SharedHeartbeat,
     ) -> BoxFuture<'static, Result<wire::SharedHeartbeatResponse, PeerError>> {
-        // It is addressed to the node, not to a replica, but uses the stream of the ranges it
-        // covers.
-        let range = RangeId(request.ranges.first().map_or(0, |range| range.range_id));
-        let from = ReplicaId(0);
-        let to = ReplicaId(0);
-        let to = PeerAddress { cluster: self.cluster(), range, from, to, node };
+        let to = self.node_address(node, request.ranges.first().map(|range| range.range_id));
         let body = Body::SharedHeartbeat(request);
         let limit = self.inner.options.unreachable_after;
         self.inner.call(&to, body, Urgency::Immediate, limit, |b| match b {
@@ -106,8 +102,34 @@ impl Peers for Transport {
         })
     }
 
+    fn confirm_leaders(
+        &self,
+        node: NodeId,
+        request: wire::ConfirmRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<wire::ConfirmResponse, PeerError>> {
+        let fence = self.inner.identity.fence();
+        if self.versions().common() < READ_CONFIRMATIONS
+            || !self.is_connected(node)
+            || request.ranges.iter().any(|range| fence.isolates(RangeId(range.range_id)))
+        {
+            let error = PeerError::Unreachable("it cannot confirm these ranges now".into());
+            return Box::pin(async { Err(error) });
+        }
+        let to = self.node_address(node, request.ranges.first().map(|range| range.range_id));
+        self.inner.call(&to, Body::Confirm(request), Urgency::Immediate, timeout, |b| match b {
+            Body::ConfirmResponse(response) => Some(response),
+            _ => None,
+        })
+    }
+
     fn is_connected(&self, node: NodeId) -> bool {
         Self::is_connected(self, node)
+    }
+
+    fn round_trip(&self, node: NodeId) -> Duration {
+        let nodes = self.inner.nodes.load();
+        nodes.get(&node).and_then(|node| node.recent_round_trips.lock().min()).unwrap_or_default()
     }
 
     /// Waits until this node may send one more snapshot.
@@ -138,6 +160,14 @@ impl Peers for Transport {
     /// Returns the wall time on which the nodes of the cluster agree.
     fn agreed_wall(&self) -> Option<Duration> {
         self.clock().agreed()
+    }
+}
+
+impl Transport {
+    /// Returns the address of a message for a node, not a replica. It uses the stream of `range`.
+    fn node_address(&self, node: NodeId, range: Option<u64>) -> PeerAddress {
+        let (range, none) = (RangeId(range.unwrap_or(0)), ReplicaId(0));
+        PeerAddress { cluster: self.cluster(), range, from: none, to: none, node }
     }
 }
 
