@@ -866,7 +866,7 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
             ),
         ],
     ),
-    (d::PREPARE_GIVES_WAY, &[testkit(PROGRESS, "seed_6")]),
+    (d::PREPARE_GIVES_WAY, &[testkit(MORE_PROGRESS, "seed_10"), testkit(MORE_PROGRESS, "seed_13")]),
     (d::OUTAGE_FORGOTTEN, &[testkit(PROGRESS, "seed_11"), testkit(MORE_PROGRESS, "seed_16")]),
     (
         d::REFUTED_UNRECORDED,
