@@ -37,6 +37,8 @@ test_seeds! {
     seed_425
     // Few responses besides those of transactions.
     seed_287
+    // A recovery reopens a replica that has parts.
+    seed_244
 }
 
 /// `make transactions` runs more seeds.

@@ -89,9 +89,11 @@ impl Cluster {
             return Ok(());
         }
         self.transactions.next_poll = self.elapsed() + POLL_INTERVAL;
-        // Replicas that cannot be read are the matter of `Cluster::states`.
+        // Replicas that cannot be read are the matter of `Cluster::states`. One that a recovery has
+        // stopped stays listed while its successor applies entries to the same engine.
         let differs = |(_, hosted): &(usize, Arc<HostedReplica>)| {
             !is_empty_child(hosted)
+                && !hosted.replica.has_released_engine()
                 && matches!(hosted.replica.reader().claims_match_stored_parts(), Ok(false))
         };
         self.all_replicas().find(differs).map_or(Ok(()), |(_, hosted)| {
