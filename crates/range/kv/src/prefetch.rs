@@ -51,6 +51,8 @@ const RESIDENT_KEYS_MAX: usize = 16;
 /// Entries that examine more keys than this in intervals or leases count as long: apply takes some
 /// milliseconds.
 const SHORT_KEYS_MAX: usize = 500;
+/// Size of a lock's record that costs apply about as much as one such key.
+const LOCK_BYTES_PER_KEY: usize = 256;
 /// Entries whose intervals have more bytes of values than this count as long, because apply reads
 /// them again.
 const SHORT_BYTES_MAX: usize = 2 << 20;
@@ -103,7 +105,7 @@ enum Need {
 /// The reads that apply still has to make after the prefetch.
 #[derive(Clone, Copy, Default)]
 struct ApplyCost {
-    /// Keys of an interval or a lease.
+    /// Keys of an interval or a lease, and their equivalent in waiters of locks.
     keys: usize,
     /// Bytes of the values in an interval.
     bytes: usize,
@@ -740,8 +742,14 @@ impl<'a> Prefetcher<'a> {
 
     /// Looks up a lock, and the leases of its holder and waiters.
     fn lock(&mut self, name: &Bytes) -> Result<bool> {
+        let is_known = self.known.records.contains_key(&(Family::Lock, name.clone()));
         let Some(value) = self.record(Family::Lock, name.clone())? else { return Ok(false) };
         let Some(value) = value else { return Ok(true) };
+        // Apply decodes the whole queue of waiters for each operation.
+        self.cost.keys += value.len() / LOCK_BYTES_PER_KEY;
+        if is_known {
+            return Ok(true);
+        }
         let lock: LockRecord = decode_record("lock", value)?;
         for party in lock.holder.iter().chain(&lock.waiters) {
             self.lease_of(party.lease)?;

@@ -265,6 +265,22 @@ fn a_transaction_that_reads_many_keys_at_an_older_revision_is_long() {
     assert!(prepared.is_long());
 }
 
+#[test]
+fn many_operations_on_a_lock_are_long_if_it_has_many_waiters() {
+    let contend = |owner: u64| {
+        let (name, owner) = ("lock".into(), key("owner", owner));
+        let (ttl_ms, wait) = (60_000, true);
+        Operation::LockAcquire(LockAcquire { name, owner, ttl_ms, wait, ..LockAcquire::default() })
+    };
+    let is_long = |waiters| {
+        let mut world = World::new();
+        all(&mut world, (0..=waiters).map(contend));
+        append(&mut world, (1_000..1_100).map(contend).collect());
+        is_long_when_warm(&world)
+    };
+    assert_eq!([1, 250].map(is_long), [false, true]);
+}
+
 /// Returns bytes that cannot be compressed, others for each `seed`.
 fn noise(seed: u64, length: usize) -> Bytes {
     let mut bytes = vec![0; length];

@@ -63,8 +63,8 @@ const BATCH_BYTES_MAX: usize = 64 << 10;
 
 /// A batch of this many bytes is long if keyspaces share the reactor. Copying it takes a while.
 const SHARED_LONG_BYTES_MIN: usize = 512 << 10;
-/// So are the batches that follow one of this CPU time. The cost of some commands, such as those on
-/// a lock with many waiters, does not show in their size.
+/// So are the batches that follow one of this CPU time. The cost of some commands shows neither in
+/// their size nor in the records that they need.
 const SHARED_LONG_CPU_MIN: Duration = Duration::from_millis(2);
 
 /// Threads that read the keys of one batch that are not in memory.
