@@ -24,6 +24,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Uri};
 
+use crate::account::Transfers;
 use crate::byte_stream::ByteStream;
 use crate::names::DnsCache;
 use crate::tls::{self, Proven, ServerTls, Tenancy};
@@ -49,8 +50,6 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// accepted none of the bytes that wait for it.
 #[cfg(target_os = "linux")]
 const USER_TIMEOUT: Duration = Duration::from_secs(120);
-/// Bytes that a connection transfers before it lets other accounts use its reactor.
-const CHECKPOINT_BYTES: usize = 128 * 1024;
 /// Length of the preface with which every HTTP/2 connection begins.
 const PREFACE_BYTES: usize = 24;
 /// Time after which the next address of a name is tried while the previous attempt continues.
@@ -94,8 +93,7 @@ pub struct Stream {
     opening: Option<PendingPreface>,
     /// Names the thread to which the socket should move.
     affinity: Option<Affinity>,
-    /// The bytes read and written since the last checkpoint.
-    unchecked_bytes: usize,
+    transfers: Transfers,
 }
 
 /// The state of a connection on which the HTTP/2 preface has not arrived completely.
@@ -181,7 +179,7 @@ impl Stream {
             tenancy: None,
             opening: None,
             affinity: None,
-            unchecked_bytes: 0,
+            transfers: Transfers::default(),
         }
     }
 
@@ -247,15 +245,6 @@ impl Stream {
         ConnectionInfo { ends: self.ends(), tenancy: self.tenancy.clone() }
     }
 
-    /// Polls a checkpoint if one is due.
-    fn poll_transfer(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        if self.unchecked_bytes < checkpoint_bytes() {
-            return Poll::Ready(());
-        }
-        self.unchecked_bytes = 0;
-        crate::account::poll_transfer_checkpoint(context)
-    }
-
     fn tcp(stream: TcpStream) -> io::Result<Self> {
         // Requests are small and served one by one: Nagle's delay would be their latency.
         stream.set_nodelay(true)?;
@@ -283,12 +272,12 @@ impl AsyncRead for Stream {
             // A pending write has to wait for the new registration.
             context.waker().wake_by_ref();
         }
-        ready!(this.poll_transfer(context));
-        let Self { byte_stream, opening, ends, unchecked_bytes, .. } = this;
+        ready!(this.transfers.poll_checkpoint(context));
+        let Self { byte_stream, opening, ends, transfers, .. } = this;
         let before = buffer.filled().len();
         let read = Pin::new(byte_stream).poll_read(context, buffer);
         let received = buffer.filled().len() - before;
-        *unchecked_bytes += received;
+        transfers.add(received);
         let Some(waiting) = opening else { return read };
         if let Some(first) = buffer.filled().get(before)
             && waiting.missing_bytes == PREFACE_BYTES
@@ -314,11 +303,11 @@ impl AsyncWrite for Stream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.poll_transfer(context));
-        let Self { byte_stream, held, unchecked_bytes, .. } = self.get_mut();
-        let bytes = &bytes[..bytes.len().min(checkpoint_bytes())];
+        ready!(self.transfers.poll_checkpoint(context));
+        let Self { byte_stream, held, transfers, .. } = self.get_mut();
+        let bytes = &bytes[..bytes.len().min(Transfers::checkpoint_bytes())];
         let count = ready!(held.poll_write(byte_stream, context, bytes))?;
-        *unchecked_bytes += count;
+        transfers.add(count);
         Poll::Ready(Ok(count))
     }
 
@@ -484,11 +473,6 @@ fn address_of(uri: &Uri) -> io::Result<String> {
     let host = uri.host().ok_or(io::ErrorKind::InvalidInput)?;
     let port = uri.port_u16().ok_or(io::ErrorKind::InvalidInput)?;
     Ok(format!("{host}:{port}"))
-}
-
-/// Returns [`CHECKPOINT_BYTES`], or half of it while keyspaces share the reactor.
-fn checkpoint_bytes() -> usize {
-    if crate::account::is_reactor_shared() { CHECKPOINT_BYTES / 2 } else { CHECKPOINT_BYTES }
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ mod scheduled;
 mod step_clock;
 #[cfg(test)]
 mod tests;
+mod transfers;
 mod waits;
 
 use std::collections::BTreeMap;
@@ -38,12 +39,13 @@ pub use memory::{
 };
 use memory::{Holdings, Pools};
 pub use queues::TaskClass;
-pub(crate) use reactor::{before_idle, poll_transfer_checkpoint, schedule};
+pub(crate) use reactor::{before_idle, schedule};
 pub use reactor::{
     charge_transfer, checkpoint, is_reactor_shared, only_others_wait, poll_checkpoint,
 };
 pub use scheduled::{Scheduled, SharedAccount};
 pub use step_clock::thread_cpu_time;
+pub(crate) use transfers::Transfers;
 use waits::WaitTimer;
 pub use waits::{Resource, Waiting};
 

@@ -7,7 +7,6 @@
 
 use std::cell::RefCell;
 use std::future::poll_fn;
-use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
@@ -125,14 +124,6 @@ pub fn charge_transfer(bytes: impl FnOnce() -> usize) {
             scheduler.queues.charge(account, TaskClass::Client, time);
         }
     });
-}
-
-/// Polls the checkpoint of a connection that has transferred many bytes. One without an account
-/// carries the data of all keyspaces, and yields whenever several of them use the reactor.
-pub(crate) fn poll_transfer_checkpoint(context: &mut Context<'_>) -> Poll<()> {
-    let is_due = current_if(|_| true).is_none() && is_reactor_shared();
-    // The first poll of a yield schedules the wake-up, so the future need not be kept.
-    if is_due { pin!(yield_now()).poll(context) } else { poll_checkpoint(context) }
 }
 
 /// Polls a [`checkpoint`]. If it is pending, the task has been woken already.

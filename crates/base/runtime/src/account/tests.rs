@@ -224,6 +224,26 @@ async fn large_transfers_yield_without_credit_or_on_a_shared_reactor() {
     }
 }
 
+#[tokio::test]
+async fn transfer_between_nodes_stays_paused_until_the_reactor_has_polled_its_sockets() {
+    let (reactors, accounts) = (Reactors::start("test", 1).unwrap(), Accounts::default());
+    let transfer = async move {
+        for keyspace in ["a", "b"] {
+            on_behalf_of(&accounts.of(keyspace), || ()).await;
+        }
+        let ends = Ends::plain("[::1]:1".parse().unwrap(), "[::1]:2".parse().unwrap());
+        let mut stream =
+            Stream::other(tokio::io::join(tokio::io::repeat(0), tokio::io::sink()), ends);
+        let mut bytes = vec![0; 64 << 10];
+        // A task is polled again at once if one of its streams wakes it.
+        let mut reads = || (0..10).filter_map(|_| stream.read(&mut bytes).now_or_never()).count();
+        let before = reads();
+        yield_now().await;
+        [before, reads()]
+    };
+    assert_eq!(spawn_on(reactors.handle(0), transfer).await.unwrap(), [1, 1]);
+}
+
 #[test]
 fn replica_tasks_precede_clients_in_every_second_round() {
     struct Flag(AtomicBool);

@@ -27,6 +27,9 @@ const QUEUED_MAX: Duration = Duration::from_millis(250);
 /// The same while keyspaces share the reactor, unless the transit takes longer. The bytes of one
 /// keyspace would otherwise delay all others by [`QUEUED_MAX`].
 const SHARED_QUEUED_MAX: Duration = Duration::from_millis(4);
+/// Time after which a window that was not full shrinks to twice the bytes in flight, on a shared
+/// reactor.
+const UNUSED_MAX: Duration = Duration::from_millis(100);
 /// Bytes that may be in flight on any link.
 const WINDOW_BYTES_MIN: u64 = 256 * 1024;
 /// Maximum number of bytes in flight: as many as the stream's HTTP/2 window.
@@ -89,15 +92,14 @@ impl CongestionWindow {
 
     /// Records that a frame of `bytes` is sent now. Returns the count to be acknowledged, or 0.
     pub(super) fn sent(&self, bytes: usize) -> u64 {
-        self.state.lock().sent(bytes as u64, self.clock.monotonic())
+        let mut state = self.state.lock();
+        state.is_shared = is_reactor_shared();
+        state.sent(bytes as u64, self.clock.monotonic())
     }
 
     /// Records that the peer has acknowledged `count`.
     pub(super) fn arrived(&self, count: u64) {
-        let mut state = self.state.lock();
-        state.is_shared = is_reactor_shared();
-        state.arrived(count, self.clock.monotonic());
-        drop(state);
+        self.state.lock().arrived(count, self.clock.monotonic());
         self.waker.wake();
     }
 }
@@ -119,6 +121,8 @@ struct WindowState {
     round_trip_min: Duration,
     /// Whether the window has blocked the sender since the last acknowledgement.
     was_full: bool,
+    /// The time of the last acknowledgement before which it had.
+    full_at: Duration,
     /// The window shrinks again only after the acknowledgement of bytes sent after this count.
     shrunk_at: u64,
 }
@@ -134,6 +138,7 @@ impl Default for WindowState {
             unacknowledged: VecDeque::new(),
             round_trip_min: Duration::MAX,
             was_full: false,
+            full_at: Duration::ZERO,
             shrunk_at: 0,
         }
     }
@@ -160,6 +165,13 @@ impl WindowState {
     }
 
     fn sent(&mut self, bytes: u64, now: Duration) -> u64 {
+        // A window that is not used says nothing about the link. One burst would fill it at once,
+        // and all other keyspaces would wait until it has drained (as in RFC 7661).
+        let unused = now.saturating_sub(self.full_at);
+        if self.is_shared && !self.was_full && unused > UNUSED_MAX.max(self.round_trip_min) {
+            let in_use = 2 * (self.sent - self.arrived);
+            self.bytes_max = self.bytes_max.min(in_use).max(WINDOW_BYTES_MIN);
+        }
         self.sent += bytes;
         let last = self.unacknowledged.back().map_or(self.arrived, |(count, _)| *count);
         if self.is_acknowledging != Some(true) || self.sent - last < ACK_INTERVAL_BYTES {
@@ -200,7 +212,9 @@ impl WindowState {
         } else if is_quick || self.was_full && queued < queued_max / 2 {
             self.bytes_max = (self.bytes_max + acknowledged).min(WINDOW_BYTES_MAX);
         }
-        self.was_full = false;
+        if std::mem::take(&mut self.was_full) {
+            self.full_at = now;
+        }
     }
 }
 
@@ -273,6 +287,24 @@ mod tests {
             state.arrived(count, now + Duration::from_millis(1));
         }
         assert_eq!(state.frame_bytes(), FRAME_BYTES);
+    }
+
+    #[test]
+    fn burst_after_a_pause_begins_with_the_smallest_window_if_keyspaces_share_the_link() {
+        let burst = |is_shared| {
+            let mut state = WindowState { is_acknowledging: Some(true), ..WindowState::default() };
+            for second in 0..100 {
+                let now = Duration::from_secs(second);
+                let count = state.sent(ACK_INTERVAL_BYTES, now);
+                state.arrived(count, now + Duration::from_millis(1));
+            }
+            state.is_shared = is_shared;
+            while state.has_capacity() {
+                state.sent(ACK_INTERVAL_BYTES, Duration::from_secs(100));
+            }
+            state.sent - state.arrived
+        };
+        assert_eq!([burst(false), burst(true)], [WINDOW_BYTES_MAX, WINDOW_BYTES_MIN]);
     }
 
     #[test]
