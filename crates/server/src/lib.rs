@@ -237,6 +237,8 @@ fn serve(
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(config.runtime.reactor_count())
         .thread_name("http")
+        // The TLS handshakes and bodies of one client's requests can keep these threads busy.
+        .on_thread_start(|| holdfast_runtime::Priority::Low.apply())
         .on_thread_park(|| {
             thread_cache::enable();
             allocator::return_memory_of_thread();

@@ -76,13 +76,14 @@ impl DiskReader {
     /// If the operating system cannot start a thread.
     pub fn start(workers: &Workers, reactors: usize) -> io::Result<Self> {
         let threads = |each: usize| (each * reactors).clamp(THREADS_MIN, THREADS_MAX);
+        // One keyspace can keep every core busy with scans or with lookups of large values, and
+        // must not delay the reactors.
         let pool = |name, priority, threads| {
             workers.pool_with_priority(name, priority, threads, READS_MAX)
         };
         let scans_max = threads(SCAN_THREADS_PER_REACTOR);
         Ok(Self {
-            lookups: pool("reads", Priority::Normal, threads(LOOKUP_THREADS_PER_REACTOR))?,
-            // One keyspace can keep every core busy with these, and must not delay the reactors.
+            lookups: pool("reads", Priority::Low, threads(LOOKUP_THREADS_PER_REACTOR))?,
             scans: pool("scans", Priority::Low, SCANNING_KEYSPACES * scans_max)?,
             full_scans: pool("counts", Priority::Low, SCANNING_KEYSPACES)?,
             permits: KeyedSemaphore::default(),
