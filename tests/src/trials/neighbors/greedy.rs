@@ -12,11 +12,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
+use holdfast_runtime::BoxFuture;
 use holdfast_runtime::net::{self, Net};
 use http_body::{Body as _, Frame, SizeHint};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use tokio::time::{Instant, interval, sleep, sleep_until, timeout};
+use tokio::time::{interval, sleep, timeout};
 use tonic::body::Body;
 use tonic::transport::{Channel, Endpoint};
 use tower_service::Service;
@@ -55,6 +56,7 @@ struct Client {
     channel: Option<Channel>,
     /// The connection of an HTTP/1.1 client between two requests.
     idle: Option<http1::SendRequest<Body>>,
+    first_request: Option<Request>,
     address: String,
     net: Arc<dyn Net>,
     reading: Reading,
@@ -80,8 +82,15 @@ pub(super) async fn prepare(target: &Target, data: &Arc<Data>, has_etcd_users: b
     Ok(())
 }
 
-/// Starts the clients of `load` on the current runtime. They run until it is dropped.
-pub(super) fn start(target: &Target, data: &Arc<Data>, load: Load) -> Result<SharedTally> {
+/// Creates the clients of `load` for the current runtime. Each runs until it is dropped.
+///
+/// Their first requests are built here. With large values, that would take the neighbor's thread
+/// most of a run.
+pub(super) fn clients(
+    target: &Target,
+    data: &Arc<Data>,
+    load: Load,
+) -> Result<(SharedTally, Vec<BoxFuture<'static, ()>>)> {
     let is_grpc = load.kind.api.is_grpc();
     let mut connections = Vec::new();
     for number in 0..load.connections {
@@ -101,13 +110,14 @@ pub(super) fn start(target: &Target, data: &Arc<Data>, load: Load) -> Result<Sha
     }
     let tally = SharedTally::default();
     let gap = Duration::from_secs(1) / load.per_second.map_or(u32::MAX, |rate| rate as u32);
+    let mut runs = Vec::<BoxFuture<'static, ()>>::new();
     for (number, (address, channel)) in connections.iter().cycle().take(clients).enumerate() {
-        let client = Client::new(target, address, channel.clone(), load.reading, tally.clone());
-        let input = Input { client: number, ..input.clone() };
-        let start = Instant::now() + gap * number as u32;
-        tokio::spawn(client.run(load, input, start, gap * clients as u32));
+        let mut client = Client::new(target, address, channel.clone(), load.reading, tally.clone());
+        let input = Input { client: number, round: 1, ..input.clone() };
+        client.first_request = Some(load.kind.steps[0](&input));
+        runs.push(Box::pin(client.run(load, input, gap * number as u32, gap * clients as u32)));
     }
-    Ok(tally)
+    Ok((tally, runs))
 }
 
 fn channel(target: &Target, address: &str, reading: Reading) -> Result<Channel> {
@@ -128,18 +138,18 @@ impl Client {
         tally: SharedTally,
     ) -> Self {
         let net = Arc::new(target.dialer.clone());
-        Self { channel, idle: None, address: address.to_owned(), net, reading, tally }
+        let address = address.to_owned();
+        Self { channel, idle: None, first_request: None, address, net, reading, tally }
     }
 
-    /// Repeats the steps of the kind from `start` on; once per `period` if the load has a rate.
-    async fn run(mut self, load: Load, mut input: Input, start: Instant, period: Duration) {
-        sleep_until(start).await;
+    /// Repeats the steps of the kind after `delay`; once per `period` if the load has a rate.
+    async fn run(mut self, load: Load, mut input: Input, delay: Duration, period: Duration) {
+        sleep(delay).await;
         let mut pace = load.per_second.map(|_| interval(period));
         loop {
             if let Some(pace) = &mut pace {
                 pace.tick().await;
             }
-            input.round += 1;
             if let Err(error) = self.send_steps(load, &mut input).await {
                 self.tally.update(|tally| {
                     tally.failed += 1;
@@ -147,12 +157,14 @@ impl Client {
                 });
                 sleep(BACKOFF).await;
             }
+            input.round += 1;
         }
     }
 
     async fn send_steps(&mut self, load: Load, input: &mut Input) -> Result<()> {
         for (index, step) in load.kind.steps.iter().enumerate() {
-            let response = self.send(step(input)).await?;
+            let request = self.first_request.take().unwrap_or_else(|| step(input));
+            let response = self.send(request).await?;
             if index == 0 {
                 input.first_response = response;
             }

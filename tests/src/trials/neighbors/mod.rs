@@ -205,11 +205,16 @@ async fn measure(
 
     let greedy_threads = Reactors::start("greedy", neighbors.len())?;
     greedy_threads.spawn_on_each(|| async { Priority::Background.apply() });
-    let mut tallies = Vec::new();
+    let (mut tallies, mut clients) = (Vec::new(), Vec::new());
     for (index, (neighbor, (target, data))) in plan.neighbors.iter().zip(&neighbors).enumerate() {
         let _on_its_thread = greedy_threads.handle(index).enter();
-        let loads = neighbor.loads.iter().map(|load| greedy::start(target, data, *load));
-        tallies.push(loads.collect::<Result<Vec<_>>>()?);
+        let loads = neighbor.loads.iter().map(|load| greedy::clients(target, data, *load));
+        let (of_loads, runs): (Vec<_>, Vec<_>) = loads.collect::<Result<_>>()?;
+        tallies.push(of_loads);
+        clients.extend(runs.into_iter().flatten().map(|run| (index, run)));
+    }
+    for (index, run) in clients {
+        greedy_threads.handle(index).spawn(run);
     }
     let samples = quiet_thread.handle(0).spawn(async move {
         let start = Instant::now();
