@@ -93,7 +93,9 @@ pub struct Stream {
     opening: Option<PendingPreface>,
     /// Names the thread to which the socket should move.
     affinity: Option<Affinity>,
-    transfers: Transfers,
+    /// Each direction has its own checkpoints, so that a paused read does not hold back writes.
+    reads: Transfers,
+    writes: Transfers,
 }
 
 /// The state of a connection on which the HTTP/2 preface has not arrived completely.
@@ -179,7 +181,8 @@ impl Stream {
             tenancy: None,
             opening: None,
             affinity: None,
-            transfers: Transfers::default(),
+            reads: Transfers::default(),
+            writes: Transfers::default(),
         }
     }
 
@@ -272,12 +275,12 @@ impl AsyncRead for Stream {
             // A pending write has to wait for the new registration.
             context.waker().wake_by_ref();
         }
-        ready!(this.transfers.poll_checkpoint(context));
-        let Self { byte_stream, opening, ends, transfers, .. } = this;
+        ready!(this.reads.poll_checkpoint(context));
+        let Self { byte_stream, opening, ends, reads, .. } = this;
         let before = buffer.filled().len();
         let read = Pin::new(byte_stream).poll_read(context, buffer);
         let received = buffer.filled().len() - before;
-        transfers.add(received);
+        reads.add(received);
         let Some(waiting) = opening else { return read };
         if let Some(first) = buffer.filled().get(before)
             && waiting.missing_bytes == PREFACE_BYTES
@@ -303,11 +306,11 @@ impl AsyncWrite for Stream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.transfers.poll_checkpoint(context));
-        let Self { byte_stream, held, transfers, .. } = self.get_mut();
+        ready!(self.writes.poll_checkpoint(context));
+        let Self { byte_stream, held, writes, .. } = self.get_mut();
         let bytes = &bytes[..bytes.len().min(Transfers::checkpoint_bytes())];
         let count = ready!(held.poll_write(byte_stream, context, bytes))?;
-        transfers.add(count);
+        writes.add(count);
         Poll::Ready(Ok(count))
     }
 

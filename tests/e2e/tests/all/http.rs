@@ -81,6 +81,26 @@ fn threads_grow_with_the_reactors() {
 }
 
 #[test]
+fn threads_for_clients_have_a_lower_priority_than_reactors_and_the_journal() {
+    scenario(Options::nodes(1), async |cluster| {
+        let process = cluster.node(1).pid().context("node 1 does not run")?;
+        let nice = |name: &str| -> Result<i32> {
+            let threads = std::fs::read_dir(format!("/proc/{process}/task"))?.flatten();
+            let mut stats =
+                threads.flat_map(|task| std::fs::read_to_string(task.path().join("stat")));
+            let stat =
+                stats.find(|stat| stat.contains(&format!("({name})"))).context(name.to_owned())?;
+            Ok(stat.split(' ').nth(18).context("no nice value")?.parse()?)
+        };
+        // The tests themselves may run at a low priority.
+        let own = nice("holdfastd")?;
+        ensure!([nice("reactor-0")?, nice("journal")?] == [own; 2]);
+        ensure!([nice("http")?, nice("reads-0")?] == [own.max(5); 2]);
+        Ok(())
+    });
+}
+
+#[test]
 fn an_empty_node_is_live_and_not_ready() {
     scenario(Options::nodes(1).left_empty(), async |cluster| {
         cluster.start_node(1).await?;

@@ -239,7 +239,9 @@ async fn transfer_between_nodes_stays_paused_until_the_reactor_has_polled_its_so
         let mut reads = || (0..10).filter_map(|_| stream.read(&mut bytes).now_or_never()).count();
         let before = reads();
         yield_now().await;
-        [before, reads()]
+        let after = reads();
+        assert!(stream.write(b"response").now_or_never().is_some(), "the write is paused too");
+        [before, after]
     };
     assert_eq!(spawn_on(reactors.handle(0), transfer).await.unwrap(), [1, 1]);
 }

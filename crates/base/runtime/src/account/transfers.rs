@@ -8,14 +8,14 @@ use std::task::{Context, Poll, Wake, Waker};
 use super::{Account, is_reactor_shared, poll_checkpoint};
 use crate::yield_now;
 
-/// Bytes that a connection reads and writes between two checkpoints.
+/// Bytes that a connection reads or writes between two checkpoints.
 const CHECKPOINT_BYTES: usize = 128 << 10;
 
-/// The progress of a connection towards its next checkpoint.
+/// The progress of one direction of a connection towards its next checkpoint.
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
     unchecked_bytes: usize,
-    /// Set while the connection yields.
+    /// Set while this direction is paused.
     pause: Option<Arc<Pause>>,
 }
 

@@ -27,8 +27,7 @@ const QUEUED_MAX: Duration = Duration::from_millis(250);
 /// The same while keyspaces share the reactor, unless the transit takes longer. The bytes of one
 /// keyspace would otherwise delay all others by [`QUEUED_MAX`].
 const SHARED_QUEUED_MAX: Duration = Duration::from_millis(4);
-/// Time after which a window that was not full shrinks to twice the bytes in flight, on a shared
-/// reactor.
+/// Time after which a window that was not full shrinks, if keyspaces share the reactor.
 const UNUSED_MAX: Duration = Duration::from_millis(100);
 /// Bytes that may be in flight on any link.
 const WINDOW_BYTES_MIN: u64 = 256 * 1024;
@@ -121,7 +120,7 @@ struct WindowState {
     round_trip_min: Duration,
     /// Whether the window has blocked the sender since the last acknowledgement.
     was_full: bool,
-    /// The time of the last acknowledgement before which it had.
+    /// The time of the last acknowledgement that found the window full.
     full_at: Duration,
     /// The window shrinks again only after the acknowledgement of bytes sent after this count.
     shrunk_at: u64,
@@ -165,12 +164,8 @@ impl WindowState {
     }
 
     fn sent(&mut self, bytes: u64, now: Duration) -> u64 {
-        // A window that is not used says nothing about the link. One burst would fill it at once,
-        // and all other keyspaces would wait until it has drained (as in RFC 7661).
-        let unused = now.saturating_sub(self.full_at);
-        if self.is_shared && !self.was_full && unused > UNUSED_MAX.max(self.round_trip_min) {
-            let in_use = 2 * (self.sent - self.arrived);
-            self.bytes_max = self.bytes_max.min(in_use).max(WINDOW_BYTES_MIN);
+        if self.is_shared && !self.was_full && now.saturating_sub(self.full_at) > UNUSED_MAX {
+            self.shrink_to_use();
         }
         self.sent += bytes;
         let last = self.unacknowledged.back().map_or(self.arrived, |(count, _)| *count);
@@ -179,6 +174,16 @@ impl WindowState {
         }
         self.unacknowledged.push_back((self.sent, now));
         self.sent
+    }
+
+    /// Shrinks the window to twice the bytes in flight. One burst would otherwise fill it at once,
+    /// and all other keyspaces would wait until it has drained. A long link keeps more, since it
+    /// would need several round trips to grow again.
+    fn shrink_to_use(&mut self) {
+        let length =
+            self.round_trip_min.min(QUEUED_MAX).as_micros() / SHARED_QUEUED_MAX.as_micros();
+        let floor = WINDOW_BYTES_MIN * (length as u64).max(1);
+        self.bytes_max = self.bytes_max.min(floor.max(2 * (self.sent - self.arrived)));
     }
 
     fn arrived(&mut self, count: u64, now: Duration) {
@@ -290,21 +295,22 @@ mod tests {
     }
 
     #[test]
-    fn burst_after_a_pause_begins_with_the_smallest_window_if_keyspaces_share_the_link() {
-        let burst = |is_shared| {
-            let mut state = WindowState { is_acknowledging: Some(true), ..WindowState::default() };
-            for second in 0..100 {
-                let now = Duration::from_secs(second);
-                let count = state.sent(ACK_INTERVAL_BYTES, now);
-                state.arrived(count, now + Duration::from_millis(1));
-            }
-            state.is_shared = is_shared;
+    fn burst_after_a_pause_begins_with_the_smallest_window_only_on_a_short_shared_link() {
+        let burst = |round_trip_ms, is_shared| {
+            let mut state = WindowState {
+                is_acknowledging: Some(true),
+                is_shared,
+                bytes_max: WINDOW_BYTES_MAX,
+                round_trip_min: Duration::from_millis(round_trip_ms),
+                ..WindowState::default()
+            };
             while state.has_capacity() {
                 state.sent(ACK_INTERVAL_BYTES, Duration::from_secs(100));
             }
             state.sent - state.arrived
         };
-        assert_eq!([burst(false), burst(true)], [WINDOW_BYTES_MAX, WINDOW_BYTES_MIN]);
+        assert_eq!([burst(1, false), burst(100, true)], [WINDOW_BYTES_MAX; 2]);
+        assert_eq!([burst(1, true), burst(20, true)], [WINDOW_BYTES_MIN, 5 * WINDOW_BYTES_MIN]);
     }
 
     #[test]
