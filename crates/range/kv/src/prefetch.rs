@@ -19,6 +19,7 @@ use bytes::Bytes;
 use holdfast_lsm::{Cached, Engine, Family, ReadPoint, Record};
 use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
 use holdfast_model::{LeaseId, Revision, Span};
+use prost::Message;
 
 use crate::command::{
     Command, CompareTarget, Condition, EndSweep, EtcdKeys, EtcdOperation, EtcdStep, EtcdTxn,
@@ -336,6 +337,8 @@ struct Prefetcher<'a> {
     known: Prefetched,
     cold: BTreeSet<Need>,
     cost: ApplyCost,
+    /// The locks that were looked up, and the sizes of their records with the waiters added so far.
+    lock_bytes: BTreeMap<Bytes, usize>,
     budgets: &'a Budgets,
     /// An interval known to be empty, which scans skip.
     known_empty: EmptyInterval,
@@ -361,6 +364,7 @@ impl<'a> Prefetcher<'a> {
             known,
             cold,
             cost,
+            lock_bytes: BTreeMap::new(),
             budgets,
             known_empty,
             scope,
@@ -403,6 +407,10 @@ impl<'a> Prefetcher<'a> {
             Operation::Renew(renew) => renew.leases.iter().try_for_each(|id| self.lease_of(*id)),
             Operation::LockAcquire(acquire) => {
                 self.need(Need::Lock(acquire.name.clone()))?;
+                if let Some(bytes) = self.lock_bytes.get_mut(&acquire.name).filter(|_| acquire.wait)
+                {
+                    *bytes += acquire.encoded_len();
+                }
                 self.lease_of(acquire.lease)
             }
             Operation::LockKeepAlive(keep) => self.need(Need::Lock(keep.name.clone())),
@@ -591,6 +599,7 @@ impl<'a> Prefetcher<'a> {
 
     fn need(&mut self, need: Need) -> Result<()> {
         let is_loaded = match &need {
+            _ if self.cold.contains(&need) => return Ok(()),
             Need::Key(key) => self.key(key)?,
             Need::Value(key) => self.value(key)?,
             Need::Lease(id) => self.lease(*id)?,
@@ -742,14 +751,20 @@ impl<'a> Prefetcher<'a> {
 
     /// Looks up a lock, and the leases of its holder and waiters.
     fn lock(&mut self, name: &Bytes) -> Result<bool> {
-        let is_known = self.known.records.contains_key(&(Family::Lock, name.clone()));
-        let Some(value) = self.record(Family::Lock, name.clone())? else { return Ok(false) };
-        let Some(value) = value else { return Ok(true) };
-        // Apply decodes the whole queue of waiters for each operation.
-        self.cost.keys += value.len() / LOCK_BYTES_PER_KEY;
-        if is_known {
+        // Apply decodes the whole queue of waiters for each operation. Here, once is enough.
+        if let Some(bytes) = self.lock_bytes.get(name) {
+            self.cost.keys += bytes / LOCK_BYTES_PER_KEY;
             return Ok(true);
         }
+        // Many different queues would delay the other ranges of this thread.
+        if !self.may_block && self.cost.is_long() {
+            return Ok(false);
+        }
+        let Some(value) = self.record(Family::Lock, name.clone())? else { return Ok(false) };
+        let bytes = value.as_ref().map_or(0, Bytes::len);
+        self.lock_bytes.insert(name.clone(), bytes);
+        self.cost.keys += bytes / LOCK_BYTES_PER_KEY;
+        let Some(value) = value else { return Ok(true) };
         let lock: LockRecord = decode_record("lock", value)?;
         for party in lock.holder.iter().chain(&lock.waiters) {
             self.lease_of(party.lease)?;

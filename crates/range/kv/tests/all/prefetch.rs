@@ -266,19 +266,27 @@ fn a_transaction_that_reads_many_keys_at_an_older_revision_is_long() {
 }
 
 #[test]
-fn many_operations_on_a_lock_are_long_if_it_has_many_waiters() {
-    let contend = |owner: u64| {
-        let (name, owner) = ("lock".into(), key("owner", owner));
+fn operations_on_locks_are_long_if_they_meet_many_waiters() {
+    let contend = |lock: u64, owner: u64| {
+        let (name, owner) = (key("lock", lock), key("owner", owner));
         let (ttl_ms, wait) = (60_000, true);
         Operation::LockAcquire(LockAcquire { name, owner, ttl_ms, wait, ..LockAcquire::default() })
     };
-    let is_long = |waiters| {
+    // Returns whether the batch is long, and whether other threads decode some of its locks.
+    let cost = |locks: u64, waiters: u64, operations: u64| {
         let mut world = World::new();
-        all(&mut world, (0..=waiters).map(contend));
-        append(&mut world, (1_000..1_100).map(contend).collect());
-        is_long_when_warm(&world)
+        for lock in 0..locks {
+            all(&mut world, (0..waiters).map(|owner| contend(lock, owner)));
+        }
+        append(&mut world, (0..operations).map(|i| contend(i % locks, 1_000 + i)).collect());
+        let mut prepared = world.machine.prepare(&world.log[world.log.len() - 1..]).unwrap();
+        (is_long_when_warm(&world), !prepared.take_cold(4).is_empty())
     };
-    assert_eq!([1, 250].map(is_long), [false, true]);
+    assert_eq!(cost(1, 1, 40), (false, false));
+    assert_eq!(cost(200, 0, 200), (false, false), "free locks");
+    assert_eq!(cost(1, 250, 40), (true, false));
+    assert_eq!(cost(1, 0, 250), (true, false), "the batch fills the queue");
+    assert_eq!(cost(40, 250, 40), (true, true));
 }
 
 /// Returns bytes that cannot be compressed, others for each `seed`.
