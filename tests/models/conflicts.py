@@ -11,6 +11,9 @@ key with a TTL is claimed exclusively, and the lease of a key is claimed with it
 A new leader and a clock that is behind count as faults, so they happen only finitely often. The
 sets of keys are finite too. An attempt begins once the parts of the previous one are gone.
 
+A transaction that has lost on its compares has a head start, and may count as older than others.
+A head start is bounded, so only finitely many requests can overtake another one in this way.
+
     conflicts.py             checks the rule, then every defect
     conflicts.py DEFECT...   prints a schedule in which each defect deadlocks or starves
 """
@@ -38,6 +41,7 @@ class Client(NamedTuple):
 class Scene(NamedTuple):
     clients: tuple[Client, ...]
     has_faults: bool = False
+    has_head_starts: bool = False
     lease_expires: bool = False
     splitting: tuple[int, ...] = ()  # the ranges that split once; their holds have no time limit
 
@@ -151,7 +155,8 @@ class Conflicts(Model[World]):
         else:
             s = with_share(with_phase(s, c, "running"), c, client.home, Share("sent"))
             yield Step(label, s)
-        for at in range(len(s.ranks) if self.scene.has_faults else 0):
+        has_head_start = self.scene.has_head_starts and client.kind == "transaction"
+        for at in range(len(s.ranks) if self.scene.has_faults or has_head_start else 0):
             after = s._replace(ranks=(*s.ranks[:at], c, *s.ranks[at:]))
             yield Step(f"{label}, and counts as older than {self.names[s.ranks[at]]}", after, True)
 
@@ -340,6 +345,7 @@ SCENES = {
     "three alike": Scene((PARALLEL,) * 3),
     "ring of three": Scene(RING, has_faults=True),
     "crossed, write and read": Scene((*CROSSED, WRITE, READ)),
+    "head starts": Scene((PARALLEL, PARALLEL, READ), has_head_starts=True),
     "shared claims": Scene((READER, READER, WRITE)),
     "write between": Scene((txn(0, "A", "b", ""), txn(2, "A", "b", ""), WRITE), has_faults=True),
     "wide transaction": Scene((PARALLEL, WRITE, Client("write", 2, ("", "", "C")))),

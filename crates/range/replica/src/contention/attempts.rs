@@ -15,7 +15,7 @@
 //! home is unreachable: its claims would spread that outage.
 
 use holdfast_env::defect;
-use holdfast_kv::command::{Attempt, Finish, REPLACING_APPLY_VERSION, Txn};
+use holdfast_kv::command::{Attempt, Compare, Finish, REPLACING_APPLY_VERSION, Txn};
 use holdfast_kv::{At, Cached, Claims, Command, Operation, Outcome, Refusal};
 use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{Deadline, stall_point};
@@ -79,11 +79,13 @@ impl Replica {
         let mut waiter = Waiter::new(inner, Some(attempt), Claims::of_txn(share), 0, deadline);
         waiter.enter(&mut state.lock())?;
         if may_be_refuted && share.compares.iter().any(|compare| compare.grant().is_none()) {
+            waiter.check_keys(share)?;
             while waiter.queue_attempt(&mut state.lock(), true, |_| false)? {
                 inner.check_leads()?;
                 waiter.wait().await?;
+                waiter.check_keys(share)?;
             }
-            waiter.check_compares(share)?;
+            waiter.check_intervals(share)?;
             waiter.keeping_order(async {}).await;
         }
         Ok(Reservation(waiter))
@@ -142,15 +144,17 @@ impl Waiter<'_> {
         let (inner, deadline) = (self.inner, self.deadline);
         // The attempt whose claims have made apply refuse the step.
         let mut holder = None;
+        let refutable = match step {
+            Operation::Prepare(prepare) if prepare.may_be_refuted => Some(&prepare.share.txn),
+            _ => None,
+        };
         loop {
             inner.check_leads()?;
+            // A loser must not wait, or wound the attempt that may still win.
+            refutable.map_or(Ok(()), |share| self.check_keys(share))?;
             match self.next_action(step, holder)? {
                 Action::Propose(_in_flight) => {
-                    if let Operation::Prepare(prepare) = step
-                        && prepare.may_be_refuted
-                    {
-                        self.check_compares(&prepare.share.txn)?;
-                    }
+                    refutable.map_or(Ok(()), |share| self.check_intervals(share))?;
                     if self.has_waited && !recheck(command).await {
                         return Err(ProposeError::Outdated);
                     }
@@ -241,17 +245,21 @@ impl Waiter<'_> {
         Ok(true)
     }
 
-    /// Gives way if a compare of `share` seems to fail. This is only a hint: it uses the entries
-    /// that are in memory, and suspects every interval after a wait.
-    fn check_compares(&self, share: &Txn) -> Result<()> {
+    /// Gives way if a compare of a key of `share` seems to fail. This is only a hint: it uses the
+    /// entries that are in memory.
+    fn check_keys(&self, share: &Txn) -> Result<()> {
         let mut compares = share.compares.iter().filter(|compare| compare.grant().is_none());
         let seems_to_fail = compares.any(|compare| {
-            if compare.is_of_interval() {
-                return self.has_waited;
-            }
-            let found = self.inner.reader.get_cached(&compare.key, At::Current);
-            matches!(found, Ok(Cached::Hit(entry)) if !compare.holds(entry.as_ref()))
+            let found = || self.inner.reader.get_cached(&compare.key, At::Current);
+            !compare.is_of_interval()
+                && matches!(found(), Ok(Cached::Hit(entry)) if !compare.holds(entry.as_ref()))
         });
         if seems_to_fail { Err(ProposeError::GaveWay) } else { Ok(()) }
+    }
+
+    /// Gives way if `share` compares an interval, which may have changed while it waited.
+    fn check_intervals(&self, share: &Txn) -> Result<()> {
+        let is_suspect = self.has_waited && share.compares.iter().any(Compare::is_of_interval);
+        if is_suspect { Err(ProposeError::GaveWay) } else { Ok(()) }
     }
 }

@@ -30,6 +30,7 @@ use holdfast_runtime::{Backoff, Deadline};
 use tokio::sync::oneshot;
 
 use super::attempt::{AttemptPlan, Decided, Failure};
+use super::losses::Contender;
 use super::memory::{RequestId, Undecided};
 use super::shares::{RangeShare, divide};
 use super::{RingExtent, TRANSACTIONS_VERSION, TxnService, check_flat, not_committed, sessions};
@@ -65,9 +66,11 @@ pub(super) struct TxnRequest {
     pub replica: Replica,
     /// The position of the first key on the hash ring.
     pub home: u64,
-    /// Wall time of the first attempt. The older request wins a conflict, and later attempts keep
-    /// this time, so that the request cannot starve.
+    /// Wall time of the first attempt, less the head start of its contender. The older request wins
+    /// a conflict, and later attempts keep this time, so that the request cannot starve.
     pub age_ms: u64,
+    /// Set if it has a session and compares revisions.
+    pub contender: Option<Contender>,
 }
 
 /// The way in which a request was settled.
@@ -124,6 +127,7 @@ impl TxnService {
         }
         let due = call.deadline;
         let payload = kv::Operation::Txn(txn.clone()).payload_hash();
+        let (age_ms, contender) = self.priority_of(session, &txn, payload);
         let request = Arc::new(TxnRequest {
             // `direct: false` allows forwarding to other nodes.
             call: CallContext {
@@ -138,7 +142,8 @@ impl TxnService {
             reads_all_ranges,
             replica,
             home,
-            age_ms: self.memory.take_age(request_id(session, payload)).unwrap_or(self.now_ms()),
+            age_ms,
+            contender,
         });
         let rates = self.router.rates();
         let Some(budget) = rates.budget(range, &request.call.identity) else {
@@ -153,6 +158,20 @@ impl TxnService {
         millis(self.topology.local.agreed_wall().unwrap_or_else(|| self.clock.wall()))
     }
 
+    /// Returns the age of a request, which depends on its earlier copies and on earlier losses.
+    fn priority_of(
+        &self,
+        session: Option<SessionTag>,
+        txn: &Txn,
+        payload: u64,
+    ) -> (u64, Option<Contender>) {
+        let now_ms = self.now_ms();
+        let contender =
+            session.and_then(|tag| self.memory.losses.contender(tag.client, txn, now_ms));
+        let age_ms = now_ms.saturating_sub(contender.map_or(0, |it| it.head_start_ms(now_ms)));
+        (self.memory.take_age(request_id(session, payload)).unwrap_or(age_ms), contender)
+    }
+
     /// Decides a transaction, and builds the response that is `due`.
     async fn run(self: &Arc<Self>, request: &Arc<TxnRequest>, due: Deadline) -> CoordinatorResult {
         let TxnRequest { session, payload, age_ms, .. } = **request;
@@ -165,6 +184,10 @@ impl TxnService {
         }
         let verdict = verdict?;
         undecided.decided();
+        let has_won = matches!(&verdict, Verdict::Decided(decided) if decided.home.succeeded);
+        if let Some(contender) = request.contender {
+            self.memory.losses.record(contender, has_won);
+        }
         let decided = match verdict {
             Verdict::Decided(decided) => decided,
             Verdict::Refuted(response) => return Ok(response),

@@ -9,6 +9,8 @@ use std::sync::Arc;
 use holdfast_env::lock::Mutex;
 use holdfast_model::{ClientId, KeyspaceId, LeaseId, RangeId};
 
+use super::losses::Losses;
+
 /// Maximum number of ages that are kept for retries.
 const AGES_MAX: usize = 1_024;
 /// Maximum number of ranges that are remembered as unavailable.
@@ -21,6 +23,8 @@ const SWEEPS_MAX: usize = 4_096;
 pub(crate) struct CoordinatorMemory {
     /// The latest requests that ended without a decision, and their ages.
     ages: Mutex<VecDeque<(RequestId, u64)>>,
+    /// The latest requests whose compares of revisions have failed.
+    pub(super) losses: Losses,
     /// The ranges that have failed to vote or decide, and have not been probed successfully since.
     unavailable: Mutex<BTreeSet<RangeId>>,
     /// The leases that were swept last.

@@ -23,8 +23,8 @@
 //! The module `shares` divides a request, `coordinator` runs one `attempt` after another, and
 //! `results` builds the response. The `resolver` completes what a coordinator leaves behind.
 //! `atomic_read` runs transactions that only read, and `refutation` those whose compares have
-//! failed. Neither needs claims. `sweeps` deletes the keys of leases in other ranges.
-//! See also `docs/internals/transactions.md`.
+//! failed. Neither needs claims. `losses` gives priority to the next request of such a loser.
+//! `sweeps` deletes the keys of leases in other ranges. See also `docs/internals/transactions.md`.
 //!
 //! `wide_reads` reads the intervals that have keys in all ranges, and `single_range` runs
 //! transactions within one range until the cluster is upgraded to version 6, which has this
@@ -42,6 +42,7 @@
 mod atomic_read;
 mod attempt;
 mod coordinator;
+mod losses;
 mod memory;
 mod refutation;
 mod resolver;

@@ -2,9 +2,11 @@
 
 use holdfast_env::marks;
 use holdfast_testkit::sim::LinkState;
+use holdfast_wire::v1::TxnRequest;
+use holdfast_wire::v1::compare::Target;
 
 use super::point;
-use super::requests::{A, ALL, B, C, D, increment, increment_if, sums};
+use super::requests::{A, ALL, B, C, D, Key, in_session_at, increment, increment_if, sums};
 use super::scene::{MOMENT, SECOND, Scene, play, play_at};
 
 /// The last cluster version with nodes that ignore wounds.
@@ -74,6 +76,55 @@ fn retry_without_a_session_keeps_its_age() {
         scene.wait(MOMENT);
         drop(votes);
         assert_eq!([retry, younger].map(|sent| sums(scene.finish(sent))[1]), [3, 4]);
+    });
+}
+
+/// Reads `keys`, and returns a transaction that increments them unless they have changed.
+fn increment_if_unchanged(scene: &mut Scene<'_>, keys: [Key; 2]) -> TxnRequest {
+    let mut request = increment_if(&keys, &keys);
+    for (compare, key) in request.compares.iter_mut().zip(keys) {
+        let entry = scene.ask(async move |client| client.get(key).await.unwrap().unwrap());
+        compare.target = Some(Target::Revision(entry.revision.0));
+    }
+    request
+}
+
+#[test]
+fn client_that_has_lost_beats_an_earlier_request_until_it_has_won() {
+    play(|scene| {
+        scene.open_session(A).unwrap();
+        let outdated = increment_if_unchanged(scene, [A, C]);
+        scene.execute(0, increment(&[C])).unwrap();
+        assert!(!scene.execute(0, in_session_at(1, outdated)).unwrap().succeeded);
+        for (seq, has_head_start) in [(2, true), (3, false)] {
+            scene.wait(6 * SECOND);
+            let [own, rival] = [[A, C], [B, C]].map(|keys| increment_if_unchanged(scene, keys));
+            // The rival has claimed C, but has not decided yet.
+            let votes = scene.hold_on(1, point::HAS_VOTES);
+            let rival = scene.send(1, rival);
+            scene.reach(&votes);
+            let own = scene.send(0, in_session_at(seq, own));
+            scene.wait(MOMENT);
+            drop(votes);
+            let outcomes = [own, rival].map(|sent| scene.finish(sent).unwrap().succeeded);
+            assert_eq!(outcomes, [has_head_start, !has_head_start], "request {seq}");
+        }
+    });
+}
+
+#[test]
+fn loser_does_not_wait_for_the_older_requests_of_its_home() {
+    play(|scene| {
+        let outdated = increment_if_unchanged(scene, [A, B]);
+        scene.execute(0, increment(&[A])).unwrap();
+        let votes = scene.hold_on(0, point::HAS_VOTES);
+        let _older = scene.send(0, increment(&[A, C]));
+        scene.reach(&votes);
+        scene.wait(MOMENT);
+        let loser = scene.send(0, outdated);
+        scene.wait(SECOND);
+        assert!(loser.is_finished(), "it waits for a turn");
+        assert!(!scene.finish(loser).unwrap().succeeded);
     });
 }
 

@@ -76,7 +76,12 @@ pub fn increment_if(compared: &[Key], keys: &[Key]) -> TxnRequest {
 
 /// Makes `request` the first write of the session.
 pub fn in_session(request: TxnRequest) -> TxnRequest {
-    let tag = v1::SessionTag { client_id: CLIENT, seq: 1, watermark: 1 };
+    in_session_at(1, request)
+}
+
+/// Makes `request` the write `seq` of the session.
+pub fn in_session_at(seq: u64, request: TxnRequest) -> TxnRequest {
+    let tag = v1::SessionTag { client_id: CLIENT, seq, watermark: seq };
     TxnRequest { session: Some(tag), ..request }
 }
 

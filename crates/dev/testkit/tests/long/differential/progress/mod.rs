@@ -30,8 +30,9 @@ const KEYSPACE: &str = "contended";
 /// Step of simulated time, and latency of the network. A slow cluster has long queues with few
 /// requests, which saves CPU time.
 const LATENCY: Duration = Duration::from_millis(10);
-/// Time in which calls begin. It exceeds their deadline, so that a starving call fails.
-const LENGTH: Duration = Duration::from_secs(6);
+/// Time in which calls begin. It is twice their deadline, so that calls fail if they starve, or if
+/// the workload is more than the reference can sustain.
+const LENGTH: Duration = Duration::from_secs(10);
 /// Time in which the nodes may find out that a range is unavailable, before the calls begin.
 const DISCOVERY: Duration = Duration::from_secs(3);
 /// Time by which a call may take longer than the slowest of its kind on one range.
@@ -81,12 +82,7 @@ fn shortfalls(workload: &Workload, one: &Progress, many: &Progress) -> Vec<Strin
     let mut faults = Vec::new();
     for ((group, one), many) in workload.groups.iter().zip(&one.tallies).zip(&many.tallies) {
         let kind = group.kind;
-        // Two-phase commit makes each turn up to four times longer. Optimistic calls that queue
-        // for a quarter of their deadline on one range can therefore run out of time on several.
-        let has_margin = !kind.is_optimistic() || one.longest_wait < REQUEST_DEADLINE_DEFAULT / 4;
-        if let (0, Some(error)) = (one.failed, &many.first_error)
-            && (has_margin || !error.is_contention())
-        {
+        if let (0, Some(error)) = (one.failed, &many.first_error) {
             faults.push(format!("{} calls of {kind:?} failed: {error}", many.failed));
         }
         if many.completed < one.completed / SLOWDOWN_MAX {
