@@ -409,7 +409,7 @@ impl<'a> Prefetcher<'a> {
                 self.need(Need::Lock(acquire.name.clone()))?;
                 if let Some(bytes) = self.lock_bytes.get_mut(&acquire.name).filter(|_| acquire.wait)
                 {
-                    *bytes += acquire.encoded_len();
+                    *bytes += acquire.encoded_len() - acquire.name.len();
                 }
                 self.lease_of(acquire.lease)
             }
@@ -757,7 +757,7 @@ impl<'a> Prefetcher<'a> {
             return Ok(true);
         }
         // Many different queues would delay the other ranges of this thread.
-        if !self.may_block && self.cost.is_long() {
+        if !self.may_block && self.cost.keys > SHORT_KEYS_MAX {
             return Ok(false);
         }
         let Some(value) = self.record(Family::Lock, name.clone())? else { return Ok(false) };

@@ -40,7 +40,7 @@ pub const PARTS_BYTES_MAX: usize = 64 << 20;
 /// One attempt to commit a transaction. An older attempt sorts before a younger one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub struct Attempt {
-    /// Wall time of the request's first attempt, milliseconds.
+    /// Wall time of the request's first attempt, less any head start, milliseconds.
     #[prost(uint64, tag = "1")]
     pub age_ms: u64,
     /// A random ID.

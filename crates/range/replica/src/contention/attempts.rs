@@ -150,7 +150,7 @@ impl Waiter<'_> {
         };
         loop {
             inner.check_leads()?;
-            // A loser must not wait, or wound the attempt that may still win.
+            // An attempt that has lost in this range must neither wait nor wound another here.
             refutable.map_or(Ok(()), |share| self.check_keys(share))?;
             match self.next_action(step, holder)? {
                 Action::Propose(_in_flight) => {

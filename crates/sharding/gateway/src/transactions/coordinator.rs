@@ -127,7 +127,7 @@ impl TxnService {
         }
         let due = call.deadline;
         let payload = kv::Operation::Txn(txn.clone()).payload_hash();
-        let (age_ms, contender) = self.priority_of(session, &txn, payload);
+        let (age_ms, contender) = self.priority_of(session, keyspace.id, &txn, payload);
         let request = Arc::new(TxnRequest {
             // `direct: false` allows forwarding to other nodes.
             call: CallContext {
@@ -162,13 +162,16 @@ impl TxnService {
     fn priority_of(
         &self,
         session: Option<SessionTag>,
+        keyspace: KeyspaceId,
         txn: &Txn,
         payload: u64,
     ) -> (u64, Option<Contender>) {
         let now_ms = self.now_ms();
+        // A loser that cannot be refuted takes claims, and must not do so ahead of others.
+        let client = session.filter(|_| self.may_refute(txn)).map(|tag| tag.client);
         let contender =
-            session.and_then(|tag| self.memory.losses.contender(tag.client, txn, now_ms));
-        let age_ms = now_ms.saturating_sub(contender.map_or(0, |it| it.head_start_ms(now_ms)));
+            client.and_then(|it| self.memory.losses.contender(it, keyspace, txn, now_ms));
+        let age_ms = now_ms.saturating_sub(contender.map_or(0, |it| it.head_start_ms));
         (self.memory.take_age(request_id(session, payload)).unwrap_or(age_ms), contender)
     }
 
@@ -186,7 +189,7 @@ impl TxnService {
         undecided.decided();
         let has_won = matches!(&verdict, Verdict::Decided(decided) if decided.home.succeeded);
         if let Some(contender) = request.contender {
-            self.memory.losses.record(contender, has_won);
+            self.memory.losses.record(contender, has_won, self.now_ms());
         }
         let decided = match verdict {
             Verdict::Decided(decided) => decided,

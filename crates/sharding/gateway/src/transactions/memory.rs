@@ -1,7 +1,8 @@
 //! The state that the coordinators of a node keep between requests. Safety depends on none of it.
 //!
 //! An *attempt* is one run of two-phase commit for a request. Its *age* is the wall time of the
-//! request's first attempt, and the older attempt wins a conflict.
+//! request's first attempt, less any [head start](super::losses).
+//! The older attempt wins a conflict.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -97,7 +97,7 @@ fn client_that_has_lost_beats_an_earlier_request_until_it_has_won() {
         scene.execute(0, increment(&[C])).unwrap();
         assert!(!scene.execute(0, in_session_at(1, outdated)).unwrap().succeeded);
         for (seq, has_head_start) in [(2, true), (3, false)] {
-            scene.wait(6 * SECOND);
+            scene.wait(3 * SECOND);
             let [own, rival] = [[A, C], [B, C]].map(|keys| increment_if_unchanged(scene, keys));
             // The rival has claimed C, but has not decided yet.
             let votes = scene.hold_on(1, point::HAS_VOTES);
