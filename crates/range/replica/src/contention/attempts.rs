@@ -15,7 +15,7 @@
 //! home is unreachable: its claims would spread that outage.
 
 use holdfast_env::defect;
-use holdfast_kv::command::{Attempt, Compare, Finish, REPLACING_APPLY_VERSION, Txn};
+use holdfast_kv::command::{Attempt, Compare, CompareTarget, Finish, REPLACING_APPLY_VERSION, Txn};
 use holdfast_kv::{At, Cached, Claims, Command, Operation, Outcome, Refusal};
 use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{Deadline, stall_point};
@@ -79,13 +79,13 @@ impl Replica {
         let mut waiter = Waiter::new(inner, Some(attempt), Claims::of_txn(share), 0, deadline);
         waiter.enter(&mut state.lock())?;
         if may_be_refuted && share.compares.iter().any(|compare| compare.grant().is_none()) {
-            waiter.check_keys(share)?;
+            waiter.check_revisions(share)?;
             while waiter.queue_attempt(&mut state.lock(), true, |_| false)? {
                 inner.check_leads()?;
                 waiter.wait().await?;
-                waiter.check_keys(share)?;
+                waiter.check_revisions(share)?;
             }
-            waiter.check_intervals(share)?;
+            waiter.check_compares(share)?;
             waiter.keeping_order(async {}).await;
         }
         Ok(Reservation(waiter))
@@ -151,10 +151,10 @@ impl Waiter<'_> {
         loop {
             inner.check_leads()?;
             // An attempt that has lost in this range must neither wait nor wound another here.
-            refutable.map_or(Ok(()), |share| self.check_keys(share))?;
+            refutable.map_or(Ok(()), |share| self.check_revisions(share))?;
             match self.next_action(step, holder)? {
                 Action::Propose(_in_flight) => {
-                    refutable.map_or(Ok(()), |share| self.check_intervals(share))?;
+                    refutable.map_or(Ok(()), |share| self.check_compares(share))?;
                     if self.has_waited && !recheck(command).await {
                         return Err(ProposeError::Outdated);
                     }
@@ -245,21 +245,31 @@ impl Waiter<'_> {
         Ok(true)
     }
 
-    /// Gives way if a compare of a key of `share` seems to fail. This is only a hint: it uses the
-    /// entries that are in memory.
-    fn check_keys(&self, share: &Txn) -> Result<()> {
-        let mut compares = share.compares.iter().filter(|compare| compare.grant().is_none());
-        let seems_to_fail = compares.any(|compare| {
-            let found = || self.inner.reader.get_cached(&compare.key, At::Current);
-            !compare.is_of_interval()
-                && matches!(found(), Ok(Cached::Hit(entry)) if !compare.holds(entry.as_ref()))
-        });
-        if seems_to_fail { Err(ProposeError::GaveWay) } else { Ok(()) }
+    /// Gives way before its turn if a revision that `share` compares is outdated. Other compares
+    /// may come to hold while it waits.
+    fn check_revisions(&self, share: &Txn) -> Result<()> {
+        let is_outdated = |compare: &Compare| {
+            matches!(compare.target, Some(CompareTarget::Revision(_)))
+                && !compare.is_of_interval()
+                && self.seems_to_fail(compare)
+        };
+        if share.compares.iter().any(is_outdated) { Err(ProposeError::GaveWay) } else { Ok(()) }
     }
 
-    /// Gives way if `share` compares an interval, which may have changed while it waited.
-    fn check_intervals(&self, share: &Txn) -> Result<()> {
-        let is_suspect = self.has_waited && share.compares.iter().any(Compare::is_of_interval);
-        if is_suspect { Err(ProposeError::GaveWay) } else { Ok(()) }
+    /// Gives way in its turn if a compare of `share` seems to fail.
+    fn check_compares(&self, share: &Txn) -> Result<()> {
+        let mut compares = share.compares.iter().filter(|compare| compare.grant().is_none());
+        let has_lost = compares.any(|compare| self.seems_to_fail(compare));
+        if has_lost { Err(ProposeError::GaveWay) } else { Ok(()) }
+    }
+
+    /// Whether `compare` seems to fail. This is only a hint: it uses the entries that are in
+    /// memory, and suspects every interval after a wait.
+    fn seems_to_fail(&self, compare: &Compare) -> bool {
+        if compare.is_of_interval() {
+            return self.has_waited;
+        }
+        let found = self.inner.reader.get_cached(&compare.key, At::Current);
+        matches!(found, Ok(Cached::Hit(entry)) if !compare.holds(entry.as_ref()))
     }
 }
