@@ -698,7 +698,7 @@ impl<'a> Prefetcher<'a> {
     }
 
     /// Looks up keys that are removed. Long values are not read, and their keys stay unknown, since
-    /// an earlier entry may need the whole version; apply finds their blocks in the cache.
+    /// an earlier entry may need the whole version.
     fn keys_to_delete(&mut self, mut keys: Vec<Bytes>) -> Result<bool> {
         keys.retain(|key| !self.known.data.contains_key(key));
         let found = newest_of(

@@ -164,22 +164,9 @@ impl Engine {
         family: Family,
         key: &[u8],
         at: ReadPoint,
-        detach: impl Fn(Bytes) -> Bytes,
+        detach: impl FnOnce(Bytes) -> Bytes,
     ) -> Result<Cached<Option<Record>>> {
-        // A filter may give a false positive, so a key can need more than one block.
-        const BLOCKS_MAX: usize = 2;
-        let state = self.tree.state.load();
-        let find = || self.find(&state, family, key, at, ReadMode::CacheOnly, &detach);
-        let mut found = find()?;
-        for _ in 0..BLOCKS_MAX {
-            found = match &found {
-                Lookup::NeedsIo(Some(block)) if block.table.load_from_page_cache(block.handle) => {
-                    find()?
-                }
-                _ => break,
-            };
-        }
-        Ok(cached(found))
+        self.find(&self.tree.state.load(), family, key, at, ReadMode::PageCache, detach).map(cached)
     }
 
     /// Like [`Engine::get`], for many keys and from one consistent state. `keys` may be in any

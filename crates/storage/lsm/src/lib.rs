@@ -42,6 +42,7 @@
 mod blob;
 mod blob_map;
 mod budget;
+mod cache_admission;
 mod checksum;
 mod codec;
 mod deletion_queue;

@@ -2,7 +2,7 @@
 //! memory for indexes and filters, open files, I/O rate limits and counters.
 
 use std::fmt;
-use std::hash::{BuildHasherDefault, Hash, Hasher};
+use std::hash::{BuildHasher, BuildHasherDefault, Hash, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -12,6 +12,7 @@ use quick_cache::Weighter;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 
 use crate::budget::{IoBudget, SplitRewriteBudget};
+use crate::cache_admission::CacheAdmission;
 use crate::error::{Error, Result};
 use crate::memtable::{ChunkPool, SkipList};
 use crate::replay::LOOKUPS_UNCHECKED_MAX;
@@ -27,6 +28,8 @@ const ENTRY_BYTES: u64 = 64;
 const BLOCK_CACHE_VALUE_BYTES_MAX: usize = 4 << 20;
 /// The cache of longer values has one in this many bytes of the block cache.
 const LARGE_VALUES_DIVISOR: u64 = 8;
+/// The block cache is full if less than one in this many bytes is free. Its shards fill unevenly.
+const FULL_DIVISOR: u64 = 8;
 /// One in this many bytes for filters and indexes is reserved for small tables and level 0.
 const INDEX_RESERVE_DIVISOR: u64 = 8;
 
@@ -205,6 +208,7 @@ pub struct Shared {
     budget: Option<IoBudget>,
     pub(crate) split_rewrites: SplitRewriteBudget,
     blocks: BlockCache,
+    admission: CacheAdmission,
     /// Values that are too long for the block cache. Without it, each item of a batch and each
     /// watch that needs one would read it again.
     large_values: BlockCache,
@@ -298,6 +302,7 @@ impl Shared {
             budget: None,
             split_rewrites: SplitRewriteBudget::default(),
             blocks,
+            admission: CacheAdmission::new(blocks_expected),
             large_values,
             files,
             index_bytes: AtomicU64::new(0),
@@ -409,6 +414,19 @@ impl Shared {
         self.blocks_read.fetch_add(1, Ordering::Relaxed);
         let _held = Held::new();
         self.blocks.insert(key, Cached::Content(content));
+    }
+
+    /// Whether to cache a block that a point lookup has read. If not, this counts the read.
+    pub(crate) fn admits(&self, key: BlockKey) -> bool {
+        let is_full = || {
+            let (_held, capacity) = (Held::new(), self.blocks.capacity());
+            self.blocks.weight() + BLOCK_BYTES_EXPECTED > capacity - capacity / FULL_DIVISOR
+        };
+        let admits = self.admission.admits(BuildNumberHasher::default().hash_one(key), is_full);
+        if !admits {
+            self.blocks_read.fetch_add(1, Ordering::Relaxed);
+        }
+        admits
     }
 
     /// Returns a cached block without counting as a use of it.

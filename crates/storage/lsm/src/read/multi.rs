@@ -66,11 +66,11 @@ fn are_read_together(one: &UncachedBlock, next: &UncachedBlock) -> bool {
         && one.handle.offset / RUN_BYTES == next.handle.offset / RUN_BYTES
 }
 
-/// Reads a run of several blocks into the cache. A single block is left to the lookup: finding it
-/// in the cache would count as a second use, and let it displace blocks that are really in demand.
+/// Reads the blocks of several keys into the cache. A single key is left to the lookup, which
+/// caches its block only if that is in demand.
 fn load(run: &[(UncachedBlock, usize)]) -> Result<()> {
     match run {
-        [(first, _), .., (last, _)] if first.handle != last.handle => {
+        [(first, _), _, ..] => {
             let mut handles: Vec<_> = run.iter().map(|(block, _)| block.handle).collect();
             handles.dedup();
             first.table.load_blocks(&handles)

@@ -46,7 +46,7 @@
 //! ```
 
 use std::cmp::Ordering;
-use std::ops::Range;
+use std::ops::{Deref, Range};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -100,8 +100,8 @@ impl StoredValue<'_> {
 
 /// A data block in memory: its content, and the offsets of its parts.
 #[derive(Clone, Debug)]
-pub(crate) struct Block {
-    content: Arc<[u8]>,
+pub(crate) struct Block<C = Arc<[u8]>> {
+    content: C,
     base_seq: u64,
     keys_start: usize,
     keys_end: usize,
@@ -148,9 +148,22 @@ pub(crate) enum BlockSearch {
 }
 
 impl Block {
+    /// Returns the content.
+    #[inline]
+    pub(crate) fn content(&self) -> &Arc<[u8]> {
+        &self.content
+    }
+
+    /// Returns the content as a buffer that shares the block's memory.
+    pub(crate) fn into_bytes(self) -> Bytes {
+        Bytes::from_owner(self.content)
+    }
+}
+
+impl<C: Deref<Target = [u8]>> Block<C> {
     /// Parses the header of a block's content.
     #[inline]
-    pub(crate) fn new(content: Arc<[u8]>) -> Result<Self, &'static str> {
+    pub(crate) fn new(content: C) -> Result<Self, &'static str> {
         const TRUNCATED: &str = "block is truncated";
         let mut decoder = Decoder::new(&content);
         let base_seq = decoder.u64().ok_or(TRUNCATED)?;
@@ -166,10 +179,9 @@ impl Block {
         Ok(Self { content, base_seq, keys_start, keys_end, restarts, common })
     }
 
-    /// Returns the content.
-    #[inline]
-    pub(crate) fn content(&self) -> &Arc<[u8]> {
-        &self.content
+    /// Returns the offset at which the keys end. A search uses nothing after it.
+    pub(crate) fn keys_end(&self) -> usize {
+        self.keys_end
     }
 
     /// Whether `position` is past the last record.
@@ -209,11 +221,6 @@ impl Block {
             (_, true) => StoredValue::Blob(BlobRef::decode(bytes)?),
             _ => StoredValue::Inline(bytes),
         })
-    }
-
-    /// Returns the content as a buffer that shares the block's memory.
-    pub(crate) fn into_bytes(self) -> Bytes {
-        Bytes::from_owner(self.content)
     }
 
     /// Returns the record at `position`; `None` if the block is damaged.

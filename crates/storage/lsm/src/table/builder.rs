@@ -409,7 +409,7 @@ mod tests {
         };
         let mut builder = BlockBuilder::new(4);
         builder.add(b"k", 1, 0, StoredValue::Blob(reference));
-        let block = Block::new(builder.finish().into()).unwrap();
+        let block = <Block>::new(builder.finish().into()).unwrap();
         let Some(BlockSearch::Record(found)) = block.find(b"k", 1) else { panic!("not found") };
         assert!(matches!(block.stored(&found), Some(StoredValue::Blob(read)) if read == reference));
     }

@@ -403,7 +403,7 @@ impl TableSource {
             key,
             hash,
             seq,
-            ReadMode::FromDisk,
+            ReadMode::InOrder,
         )? {
             Lookup::Found(Some(record)) if record.seq == seq => Ok(record.value),
             _ => Err(self.table.damaged(self.handle)),

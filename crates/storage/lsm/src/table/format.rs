@@ -31,7 +31,7 @@ use crate::codec::{Decoder, Encode};
 use crate::error::Error;
 use crate::limits::BLOCK_BYTES_MAX;
 use crate::options::Compression;
-use crate::table::lz4;
+use crate::table::lz4::Decompressor;
 
 /// Bytes of a footer.
 pub(crate) const FOOTER_BYTES: usize = 84;
@@ -215,26 +215,51 @@ pub(crate) fn load_block<'a>(
     offset: u64,
     scratch: &'a mut Vec<u8>,
 ) -> Result<&'a [u8], &'static str> {
-    let content_bytes = stored.len().checked_sub(TRAILER_BYTES).ok_or("block is truncated")?;
-    let (covered, checksum) = stored.split_at(content_bytes + 8);
-    if checksum != checksum::at(unique_id, offset, covered).to_le_bytes() {
-        return Err("block checksum mismatch");
+    match LazyContent::verify(stored, unique_id, offset, scratch)? {
+        LazyContent::Plain(content) => Ok(content),
+        LazyContent::Lz4(content) => content.finish().ok_or("block cannot be decompressed"),
     }
-    let (content, trailer) = covered.split_at(content_bytes);
-    let mut trailer = Decoder::new(trailer);
-    let raw_bytes = trailer.u32().ok_or("block is truncated")? as usize;
-    let code = trailer.u32().ok_or("block is truncated")?;
-    if raw_bytes > BLOCK_BYTES_MAX {
-        return Err("block is too long");
-    }
-    match code {
-        CODE_NONE if raw_bytes == content_bytes => Ok(content),
-        CODE_LZ4 => {
-            let raw = grow_to(scratch, raw_bytes);
-            lz4::decompress(content, raw).ok_or("block cannot be decompressed")?;
-            Ok(raw)
+}
+
+/// The content of a stored block with a valid checksum, which is decompressed on demand.
+pub(super) enum LazyContent<'a> {
+    Plain(&'a [u8]),
+    Lz4(Decompressor<'a>),
+}
+
+impl<'a> LazyContent<'a> {
+    pub(super) fn verify(
+        stored: &'a [u8],
+        unique_id: UniqueId,
+        offset: u64,
+        scratch: &'a mut Vec<u8>,
+    ) -> Result<Self, &'static str> {
+        let content_bytes = stored.len().checked_sub(TRAILER_BYTES).ok_or("block is truncated")?;
+        let (covered, checksum) = stored.split_at(content_bytes + 8);
+        if checksum != checksum::at(unique_id, offset, covered).to_le_bytes() {
+            return Err("block checksum mismatch");
         }
-        _ => Err("block has an unknown compression"),
+        let (content, trailer) = covered.split_at(content_bytes);
+        let mut trailer = Decoder::new(trailer);
+        let raw_bytes = trailer.u32().ok_or("block is truncated")? as usize;
+        let code = trailer.u32().ok_or("block is truncated")?;
+        if raw_bytes > BLOCK_BYTES_MAX {
+            return Err("block is too long");
+        }
+        match code {
+            CODE_NONE if raw_bytes == content_bytes => Ok(Self::Plain(content)),
+            CODE_LZ4 => Ok(Self::Lz4(Decompressor::new(content, grow_to(scratch, raw_bytes)))),
+            _ => Err("block has an unknown compression"),
+        }
+    }
+
+    /// Returns a buffer with the length of the content, whose first `bytes` bytes are valid; `None`
+    /// if they cannot be decompressed.
+    pub(super) fn up_to(&mut self, bytes: usize) -> Option<&[u8]> {
+        match self {
+            Self::Plain(content) => Some(content),
+            Self::Lz4(content) => content.up_to(bytes),
+        }
     }
 }
 

@@ -6,6 +6,8 @@
 //! may store. A record's `existed` bit says whether its key had a value before. `put` overwrites a
 //! number in a buffer, here to make a checksum match.
 
+use std::sync::Arc;
+
 use holdfast_env::sim::Target;
 use proptest::prelude::*;
 
@@ -32,7 +34,7 @@ const RECORDS_MAX: usize = 100_000;
 
 /// Searches and walks a block both ways.
 fn use_block(content: &[u8]) {
-    let Ok(block) = Block::new(content.into()) else { return };
+    let Ok(block) = Block::new(Arc::<[u8]>::from(content)) else { return };
     for key in [&b""[..], b"key-07", b"zzz"] {
         if let Some(BlockSearch::Record(record)) = block.find(key, 50) {
             let _ = block.stored(&record);
@@ -90,7 +92,7 @@ fn use_stored_block(bytes: &[u8]) -> bool {
 pub(crate) const TARGETS: [Target; 10] = [
     ("block", |bytes| {
         use_block(bytes);
-        Block::new(bytes.into()).is_ok()
+        Block::new(bytes).is_ok()
     }),
     ("filter", |bytes| Filter::decode(bytes).map(|filter| filter.may_contain(7)).is_ok()),
     ("index", |bytes| [false, true].iter().any(|s| Index::decode(bytes, 0..1_000, *s).is_ok())),
@@ -177,7 +179,7 @@ fn whole_contents_are_read() {
     assert!(Partition::decode(&partition, 3, 0..999, true).is_err(), "a gap behind the blocks");
     let tombstones = some_tombstones();
     assert_eq!(TableTombstones::decode(&tombstones.encode()), Ok(tombstones));
-    let block = Block::new(a_block().into()).unwrap();
+    let block = Block::new(a_block()).unwrap();
     assert!(
         matches!(block.find(b"key-04", 50), Some(BlockSearch::Record(record)) if record.seq == 34)
     );

@@ -193,7 +193,7 @@ impl Inspector<'_> {
 
     /// Reads a block of the section called `name`.
     fn block(&mut self, name: &'static str, handle: BlockHandle) -> Option<Block> {
-        let decode = |content: &[u8]| Block::new(content.into()).map_err(str::to_owned);
+        let decode = |content: &[u8]| <Block>::new(content.into()).map_err(str::to_owned);
         let read = read_block(self.file, self.path, &self.descriptor, handle, decode);
         let block = read.unwrap_or_else(|error| Err(error.to_string()));
         let block = block.map_err(|what| self.report(handle.offset, what)).ok()?;

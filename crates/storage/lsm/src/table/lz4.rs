@@ -25,24 +25,51 @@ const MATCH_COPIED: usize = LONG - 1 + MATCH_BYTES_MIN;
 /// Bytes of output that these two copies may change.
 const OVERWRITTEN_BYTES: usize = LONG - 1 + MATCH_COPIED;
 
-/// Decodes `input` into `output`. Returns `None` unless `input` is valid and fills it exactly.
-pub(super) fn decompress(mut input: &[u8], output: &mut [u8]) -> Option<()> {
-    let mut done = 0;
-    loop {
-        let (token, rest) = short_sequences(input, output, &mut done)?.split_first()?;
-        let (literals, matched) = (usize::from(token >> 4), usize::from(token & 15));
-        let (literals, rest) = length(literals, rest)?;
-        let (bytes, rest) = rest.split_at_checked(literals)?;
-        output.get_mut(done..)?.get_mut(..literals)?.copy_from_slice(bytes);
-        done += literals;
-        if rest.is_empty() {
-            return (done == output.len()).then_some(());
+/// Decodes a block into its output, as far as that is needed.
+pub(super) struct Decompressor<'a> {
+    /// The sequences that are left; `None` after the last one.
+    input: Option<&'a [u8]>,
+    output: &'a mut [u8],
+    /// Bytes of the output that are final.
+    done: usize,
+}
+
+impl<'a> Decompressor<'a> {
+    pub(super) fn new(input: &'a [u8], output: &'a mut [u8]) -> Self {
+        Self { input: Some(input), output, done: 0 }
+    }
+
+    /// Decodes the rest. Returns `None` unless the input is valid and fills the output exactly.
+    pub(super) fn finish(mut self) -> Option<&'a [u8]> {
+        self.up_to(usize::MAX)?;
+        Some(self.output)
+    }
+
+    /// Returns the whole output, of which at least the first `wanted` bytes are decoded. Returns
+    /// `None` if the input for them is invalid.
+    pub(super) fn up_to(&mut self, wanted: usize) -> Option<&[u8]> {
+        let (output, mut done) = (&mut *self.output, self.done);
+        let short_end = output.len().min(wanted.saturating_add(OVERWRITTEN_BYTES));
+        while let Some(input) = self.input.filter(|_| done < wanted) {
+            let input = short_sequences(input, output.get_mut(..short_end)?, &mut done)?;
+            let (token, rest) = input.split_first()?;
+            let (literals, matched) = (usize::from(token >> 4), usize::from(token & 15));
+            let (literals, rest) = length(literals, rest)?;
+            let (bytes, rest) = rest.split_at_checked(literals)?;
+            output.get_mut(done..)?.get_mut(..literals)?.copy_from_slice(bytes);
+            done += literals;
+            if rest.is_empty() {
+                self.input = (done == output.len()).then_some(None)?;
+                break;
+            }
+            let (distance, rest) = rest.split_first_chunk()?;
+            let (matched, rest) = length(matched, rest)?;
+            let end = done.checked_add(matched)?.checked_add(MATCH_BYTES_MIN)?;
+            copy_match(output.get_mut(..end)?, done, usize::from(u16::from_le_bytes(*distance)))?;
+            (self.input, done) = (Some(rest), end);
         }
-        let (distance, rest) = rest.split_first_chunk()?;
-        let (matched, rest) = length(matched, rest)?;
-        let end = done.checked_add(matched)?.checked_add(MATCH_BYTES_MIN)?;
-        copy_match(output.get_mut(..end)?, done, usize::from(u16::from_le_bytes(*distance)))?;
-        (input, done) = (rest, end);
+        self.done = done;
+        Some(output)
     }
 }
 
@@ -132,7 +159,22 @@ mod tests {
 
     fn decoded(input: &[u8], bytes: usize) -> Option<Vec<u8>> {
         let mut output = vec![0xee; bytes];
-        decompress(input, &mut output).map(|()| output)
+        Decompressor::new(input, &mut output).finish().map(<[u8]>::to_vec)
+    }
+
+    #[test]
+    fn decoding_stops_soon_after_the_wanted_bytes_and_can_continue() {
+        for (run_max, step) in [(8, 1), (8, 97), (24, 33), (600, 250)] {
+            let content = content(8 << 10, run_max);
+            let packed = lz4_flex::block::compress(&content);
+            let mut output = vec![0xee; content.len()];
+            let mut decompressor = Decompressor::new(&packed, &mut output);
+            for wanted in (0..content.len()).step_by(step) {
+                assert_eq!(decompressor.up_to(wanted).unwrap()[..wanted], content[..wanted]);
+                assert!(decompressor.done < wanted + content.len() / 4, "{run_max}, {wanted}");
+            }
+            assert_eq!(decompressor.finish(), Some(&content[..]));
+        }
     }
 
     #[test]

@@ -29,6 +29,7 @@
 
 mod backoff;
 mod block;
+mod block_lookup;
 mod builder;
 mod cached_blocks;
 mod cursor;

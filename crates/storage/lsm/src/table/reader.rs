@@ -22,16 +22,18 @@ use crate::deletion_queue::Obsolete;
 use crate::early::LEVEL0_FULL_WEIGHT;
 use crate::error::{Error, Result};
 use crate::file_writer::Throttle;
+use crate::limits::BLOCK_BYTES_MAX;
 use crate::shared::{BlockKey, IndexPriority, Shared};
-use crate::table::block::{Block, BlockSearch, ParsedRecord, StoredValue};
+use crate::table::block::Block;
+use crate::table::block_lookup::{BlockLookup, BlockQuery};
 use crate::table::cached_blocks::CachedBlocks;
 use crate::table::file::{FileContext, TableFile};
 use crate::table::filter::{Filter, key_hash};
-use crate::table::format::{BlockHandle, load_block};
+use crate::table::format::{BlockHandle, LazyContent, load_block};
 use crate::table::gaps::Gaps;
 use crate::table::partition::{Partition, PartitionRef, PinnedPartition};
 use crate::table::parts::{
-    Section, Sections, TableMetadata, load_partition, missing_is_corrupt, read_block, with_scratch,
+    Section, Sections, TableMetadata, load_partition, missing_is_corrupt, with_scratch,
 };
 use crate::table::properties::{FamilyKey, FamilyProperties, Properties};
 use crate::table::tombstones::TableTombstones;
@@ -46,17 +48,21 @@ const PAGE_CACHE_READ_BYTES_MAX: u32 = 16 << 10;
 /// Whether a read may wait for the disk.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ReadMode {
-    /// It may; blocks that are read go to the cache.
+    /// It may.
     FromDisk,
+    /// It may, and the cache admits its blocks at once, because its neighbours are read next.
+    InOrder,
     /// It may, but not for large values, which are in blob files: it gets a placeholder for each.
     SkipBlobs(Placeholder),
+    /// It may not, but it reads short data blocks that are in the page cache.
+    PageCache,
     /// It may not: only what is cached can be read.
     CacheOnly,
 }
 
 impl ReadMode {
     pub(crate) fn may_wait(self) -> bool {
-        !matches!(self, Self::CacheOnly)
+        !matches!(self, Self::PageCache | Self::CacheOnly)
     }
 }
 
@@ -538,8 +544,11 @@ impl Table {
             {
                 return Ok(Lookup::Absent);
             }
-            self.count_read(section.properties.family);
-            match self.search(&partition, key, seq_max, mode)? {
+            let family = section.properties.family;
+            self.count_read(family);
+            // In other families, apply reads the neighbours of the records that were prefetched.
+            let is_selective = family == Family::Data && !matches!(mode, ReadMode::InOrder);
+            match self.search(&partition, BlockQuery { key, seq_max, mode, is_selective })? {
                 PartitionSearch::Decided(lookup) => return Ok(lookup),
                 PartitionSearch::Continues => {}
             }
@@ -568,35 +577,25 @@ impl Table {
     fn search(
         self: &Arc<Self>,
         partition: &Partition,
-        key: &[u8],
-        seq_max: u64,
-        mode: ReadMode,
+        query: BlockQuery<'_>,
     ) -> Result<PartitionSearch> {
+        let BlockQuery { key, seq_max, mode, .. } = query;
         let decided = |lookup| Ok(PartitionSearch::Decided(lookup));
         for number in partition.seek(key)..partition.blocks().end {
             let Some((handle, seqs)) = partition.block(number) else { break };
             if seqs.0 <= seq_max {
-                let Some(block) = self.block(handle, mode)? else {
-                    return decided(Lookup::NeedsIo(Some(UncachedBlock {
-                        table: self.clone(),
-                        handle,
-                    })));
-                };
-                match block.find(key, seq_max).ok_or_else(|| self.damaged(handle))? {
-                    BlockSearch::Absent => return decided(Lookup::Absent),
-                    BlockSearch::End => {}
-                    BlockSearch::Record(found) => {
-                        let stored = block.stored(&found).ok_or_else(|| self.damaged(handle))?;
-                        let value = match stored {
-                            StoredValue::Tombstone => return decided(Lookup::Found(None)),
-                            StoredValue::Inline(_) => return decided(inline(block, found)),
-                            StoredValue::Blob(reference) => match self.blob(reference, mode)? {
-                                Some(value) => value,
-                                None => return decided(Lookup::NeedsIo(None)),
-                            },
-                        };
-                        let record = Record { seq: found.seq, ordinal: found.ordinal, value };
-                        return decided(Lookup::Found(Some(record)));
+                match self.find_in_block(handle, query)? {
+                    None => {
+                        let block = UncachedBlock { table: self.clone(), handle };
+                        return decided(Lookup::NeedsIo(Some(block)));
+                    }
+                    Some(BlockLookup::End) => {}
+                    Some(BlockLookup::Absent) => return decided(Lookup::Absent),
+                    Some(BlockLookup::Found(record)) => return decided(Lookup::Found(record)),
+                    Some(BlockLookup::InBlob(record, reference)) => {
+                        let found = |value| Lookup::Found(Some(Record { value, ..record }));
+                        let value = self.blob(reference, mode)?;
+                        return decided(value.map_or(Lookup::NeedsIo(None), found));
                     }
                 }
             }
@@ -628,7 +627,7 @@ impl Table {
         let Some((handle, _)) = self.top_index.entry(partition_number) else {
             return Err(Error::corrupt(self.path(), 0, "table has no such partition"));
         };
-        let key = BlockKey { cache_id: self.cache_id, offset: handle.offset };
+        let key = self.block_key(handle);
         if let Some(partition) = self.context.shared.cached_partition(&key) {
             return Ok(Some(PartitionRef::Cached(partition)));
         }
@@ -679,31 +678,62 @@ impl Table {
         self.context.check_destroyed(loaded)
     }
 
-    /// Returns a data block; `None` if it is not cached and `mode` forbids disk reads.
+    /// Returns a data block and caches it; `None` if it is not cached and `mode` forbids the read.
     #[inline]
     pub(crate) fn block(&self, handle: BlockHandle, mode: ReadMode) -> Result<Option<Block>> {
-        let key = BlockKey { cache_id: self.cache_id, offset: handle.offset };
-        match self.context.shared.cached_content(&key) {
+        match self.context.shared.cached_content(&self.block_key(handle)) {
             Some(content) => self.decode(content, handle).map(Some),
-            None => self.read_uncached(key, handle, mode),
+            None => self.read_uncached(handle, mode),
         }
     }
 
-    fn read_uncached(
+    fn read_uncached(&self, handle: BlockHandle, mode: ReadMode) -> Result<Option<Block>> {
+        let Some(bytes) = self.readable_bytes(handle, mode)? else { return Ok(None) };
+        with_scratch(bytes, |stored, scratch| {
+            if !self.read_stored(handle, stored, mode)? {
+                return Ok(None);
+            }
+            self.check_destroyed(self.cache_stored(handle, stored, scratch)).map(Some)
+        })
+    }
+
+    /// Returns the stored length of a data block, unless `mode` forbids reading it.
+    pub(super) fn readable_bytes(
         &self,
-        key: BlockKey,
         handle: BlockHandle,
         mode: ReadMode,
-    ) -> Result<Option<Block>> {
-        if !mode.may_wait() {
-            return Ok(None);
+    ) -> Result<Option<usize>> {
+        match mode {
+            ReadMode::CacheOnly => Ok(None),
+            ReadMode::PageCache if handle.bytes > PAGE_CACHE_READ_BYTES_MAX => Ok(None),
+            _ if handle.bytes as usize > BLOCK_BYTES_MAX => {
+                Err(Error::corrupt(self.path(), handle.offset, "block is too long"))
+            }
+            _ => Ok(Some(handle.bytes as usize)),
         }
-        let file = self.file()?;
-        let take = |content: &[u8]| -> Arc<[u8]> { content.into() };
-        let content = read_block(file.as_ref(), self.path(), &self.descriptor, handle, take);
-        let block = self.decode(self.context.check_destroyed(content)?, handle)?;
-        self.context.shared.cache_content(key, block.content().clone());
-        Ok(Some(block))
+    }
+
+    /// Fills `stored` with a data block. Returns false if that would wait, which `mode` forbids.
+    pub(super) fn read_stored(
+        &self,
+        handle: BlockHandle,
+        stored: &mut [u8],
+        mode: ReadMode,
+    ) -> Result<bool> {
+        if mode.may_wait() {
+            return self.read_raw(handle.offset, stored).map(|()| true);
+        }
+        let file = self.context.shared.open_file(self.cache_id);
+        Ok(file.is_some_and(|file| file.read_from_page_cache(stored, handle.offset)))
+    }
+
+    /// Whether the cache admits a block that a point lookup has missed.
+    pub(super) fn admits(&self, handle: BlockHandle) -> bool {
+        self.context.shared.admits(self.block_key(handle))
+    }
+
+    fn block_key(&self, handle: BlockHandle) -> BlockKey {
+        BlockKey { cache_id: self.cache_id, offset: handle.offset }
     }
 
     /// Reads data blocks that follow each other into the cache, with one read.
@@ -715,42 +745,42 @@ impl Table {
             handles.iter().try_for_each(|handle| {
                 let from = usize::try_from(handle.offset - first.offset).unwrap_or(usize::MAX);
                 let stored = stored.get(from..from.saturating_add(handle.bytes as usize));
-                self.cache_stored(*handle, stored.unwrap_or_default(), scratch)
+                self.cache_stored(*handle, stored.unwrap_or_default(), scratch).map(drop)
             })
         })
     }
 
-    /// Reads a data block into the cache if that needs no wait: the block is short and in the page
-    /// cache, and the file is open. Returns false otherwise, and leaves it to an ordinary read to
-    /// report damage.
-    pub(crate) fn load_from_page_cache(&self, handle: BlockHandle) -> bool {
-        let file = self.context.shared.open_file(self.cache_id);
-        let Some(file) = file.filter(|_| handle.bytes <= PAGE_CACHE_READ_BYTES_MAX) else {
-            return false;
-        };
-        with_scratch(handle.bytes as usize, |stored, scratch| {
-            file.read_from_page_cache(stored, handle.offset)
-                && self.cache_stored(handle, stored, scratch).is_ok()
-        })
-    }
-
     /// Verifies a data block as it is stored in the file, and caches its content.
-    fn cache_stored(
+    pub(super) fn cache_stored(
         &self,
         handle: BlockHandle,
         stored: &[u8],
         scratch: &mut Vec<u8>,
-    ) -> Result<()> {
+    ) -> Result<Block> {
         let block = self.block_from(handle, stored, scratch)?;
-        let key = BlockKey { cache_id: self.cache_id, offset: handle.offset };
-        self.context.shared.cache_content(key, block.content().clone());
-        Ok(())
+        self.context.shared.cache_content(self.block_key(handle), block.content().clone());
+        Ok(block)
+    }
+
+    /// Verifies a data block as it is stored in the file, without decompressing it.
+    pub(super) fn verify<'a>(
+        &self,
+        handle: BlockHandle,
+        stored: &'a [u8],
+        scratch: &'a mut Vec<u8>,
+    ) -> Result<LazyContent<'a>> {
+        LazyContent::verify(stored, self.descriptor.unique_id, handle.offset, scratch)
+            .map_err(|what| Error::corrupt(self.path(), handle.offset, what))
+    }
+
+    /// Replaces an error that is due to the deletion of the engine.
+    pub(super) fn check_destroyed<T>(&self, result: Result<T>) -> Result<T> {
+        self.context.check_destroyed(result)
     }
 
     /// Returns a data block if it is cached, for a compaction: this does not count as a use of it.
     pub(crate) fn peek_block(&self, handle: BlockHandle) -> Result<Option<Block>> {
-        let key = BlockKey { cache_id: self.cache_id, offset: handle.offset };
-        let content = self.context.shared.peek_content(&key);
+        let content = self.context.shared.peek_content(&self.block_key(handle));
         content.map(|content| self.decode(content, handle)).transpose()
     }
 
@@ -795,7 +825,7 @@ fn partition_bytes(top_index: &TopIndex) -> u64 {
         .sum()
 }
 
-/// A slot forevery partition, filled if all of them can be pinned; and the bytes charged for them.
+/// A slot for every partition, filled if all of them can be pinned; and the bytes charged for them.
 type Pinned = (Box<[OnceLock<PinnedPartition>]>, AtomicU64);
 
 fn pin_partitions(
@@ -840,12 +870,6 @@ impl Drop for Table {
             self.context.deletion_queue.push(Obsolete::Cached(leftover));
         }
     }
-}
-
-/// Returns a record whose value is in `block`; it keeps the block in memory.
-fn inline(block: Block, found: ParsedRecord) -> Lookup {
-    let value = block.into_bytes().slice(found.value);
-    Lookup::Found(Some(Record { seq: found.seq, ordinal: found.ordinal, value }))
 }
 
 /// The result of searching the blocks of a partition.

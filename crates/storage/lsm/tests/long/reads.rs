@@ -188,3 +188,25 @@ fn scattered_keys_read_their_blocks_once_however_small_the_cache() {
     assert!(found.iter().all(Option::is_some));
     assert_eq!(world.shared.stats().blocks_read - before, 50);
 }
+
+#[test]
+fn full_cache_admits_a_block_at_its_second_miss() {
+    let world = filled(EngineOptions { compression: [Compression::Lz4; 7], ..wide_options() });
+    let at = world.model.point;
+    let is_cached_after_get = |number: &usize| {
+        let key = key(*number);
+        let record = world.engine.get(Family::Data, key.as_bytes(), at).unwrap();
+        assert_eq!(record.unwrap().value, format!("{number:060}"));
+        world.engine.get_cached(Family::Data, key.as_bytes(), at).unwrap() != Cached::NeedsIo
+    };
+    // Each of these keys is in another block. The first half fills the cache several times.
+    let mut numbers = (0..KEYS).step_by(11);
+    assert!(numbers.by_ref().take(10).all(|number| is_cached_after_get(&number)), "an empty cache");
+    numbers.by_ref().take(90).for_each(|number| _ = is_cached_after_get(&number));
+    let mut admitted_at_once = 0;
+    for number in numbers {
+        admitted_at_once += usize::from(is_cached_after_get(&number));
+        assert!(is_cached_after_get(&number), "key {number} was read twice");
+    }
+    assert!(admitted_at_once <= 3, "{admitted_at_once} blocks");
+}
