@@ -58,6 +58,7 @@ mod outbox;
 mod panics;
 mod process;
 mod progress;
+mod readers;
 mod recovery;
 mod remains;
 mod run;

@@ -129,6 +129,8 @@ pub struct Options {
     pub is_audited: bool,
     /// Whether clients compete in a leader election, and hold leases, during the run.
     pub has_offices: bool,
+    /// Whether nodes keep reading from their replicas during the storm, which checks confirmations.
+    pub has_readers: bool,
     /// Whether clients use the etcd API during the run, besides the native one.
     pub has_etcd: bool,
     /// Whether backups are created during the run, and every point in them is restored at its end.
@@ -402,6 +404,7 @@ impl Options {
             disk_bytes_per_second: DISK_BYTES_PER_SECOND,
             has_churn: false,
             is_audited: false,
+            has_readers: false,
             has_offices: false,
             has_etcd: false,
             has_backups: false,

@@ -22,6 +22,7 @@ use super::nemesis::Nemesis;
 use super::offices::Offices;
 use super::options::Options;
 use super::process::Seeded;
+use super::readers::Readers;
 use super::slowness::Slowness;
 use super::splits::{self, Splitter, Splitting, Stage};
 use super::steady::Steady;
@@ -129,6 +130,7 @@ struct Storm {
     invariants: Invariants,
     ledgers: Option<Ledgers>,
     steady: Option<Steady>,
+    readers: Option<Readers>,
     backups: Option<Backups>,
     transactions: Option<Transacting>,
     script: Option<Script>,
@@ -145,6 +147,7 @@ impl Storm {
         let nemesis = if *is_enduring { nemesis.enduring() } else { nemesis };
         let nemesis = if *is_patient { nemesis.patient() } else { nemesis };
         let nemesis = if options.waits_for_all { nemesis.waiting_for_all() } else { nemesis };
+        let nemesis = if options.has_readers { nemesis.isolating_learners() } else { nemesis };
         let script: Option<Script> = match options.splits {
             Some(Splitting::Under(fault)) => Some(Box::new(move |stage| fault.play(stage, seed))),
             _ if options.has_operator => Some(Box::new(move |stage| operator::play(stage, seed))),
@@ -160,6 +163,7 @@ impl Storm {
             invariants: Invariants::default(),
             ledgers: None,
             steady: None,
+            readers: None,
             backups: None,
             transactions: None,
             history: History::default(),
@@ -225,6 +229,7 @@ impl Storm {
         self.ledgers = is_audited.then(|| Ledgers::install(cluster, self.seed, &self.options));
         let has_slowness = self.options.has_slowness;
         self.steady = has_slowness.then(|| Steady::install(cluster, self.seed, &self.options));
+        self.readers = self.options.has_readers.then(|| Readers::install(cluster));
         self.nemesis.prepare_clocks(cluster, self.options.has_extreme_clocks);
         if self.options.has_bootstrap_faults {
             super::bootstrap::disturb(cluster, self.seed);
@@ -290,9 +295,11 @@ impl Storm {
         (load, churn, offices, etcd): (&Load, Option<&Churn>, Option<&Offices>, Option<&Etcd>),
         mut turnover: Option<&mut Turnover>,
     ) -> Result<(), Violation> {
+        self.readers.iter().for_each(Readers::begin);
         self.disturb(cluster, turnover.as_deref_mut())?;
         self.ledgers.iter().for_each(Ledgers::stop_polling);
         self.heal(cluster)?;
+        self.readers.iter().try_for_each(|readers| readers.finish(cluster))?;
         cluster.run_for(self.options.calm_margin())?;
         self.backups.iter().for_each(Backups::stop);
         self.transactions.iter().try_for_each(|clients| clients.finish(cluster))?;

@@ -6,6 +6,8 @@
 //!
 //! Most runs inject faults for 5 or 12 s. These shares of the seeds add further conditions:
 //! * 40 %: nodes join, leave and are replaced.
+//! * 30 %: nodes keep [reading](super::readers) from their replicas, and a leader is isolated
+//!   together with its learner.
 //! * 25 %: nodes pause or lose power in rare states, tasks stall, and threads or file descriptors
 //!   run out.
 //! * 20 %: ranges split during the faults; in another 1 %, a split is abandoned.
@@ -114,7 +116,21 @@ impl Options {
             return Self::steady(seed);
         }
         let is_due = seed.is_multiple_of(TRANSACTIONS_EVERY) && !is_replayed(seed);
-        if is_due { Self::transacting(seed) } else { Self::without_transactions(seed) }
+        let options =
+            if is_due { Self::transacting(seed) } else { Self::without_transactions(seed) };
+        if is_replayed(seed) { options } else { options.with_readers(seed) }
+    }
+
+    /// Adds readers to some runs. After a fault that destroys data, applied entries may be lost.
+    fn with_readers(mut self, seed: u64) -> Self {
+        let keeps_data = !self.faults.iter().any(|kind| kind.is_destructive());
+        let is_suitable = keeps_data && self.has_storm() && !self.is_enduring;
+        self.has_readers = is_suitable && Random::new(seed ^ 0x4ead_e125).chance(35);
+        // While nodes join and leave, ranges have learners, which must not count for a read.
+        if self.has_readers && self.spares > 0 {
+            self.faults.extend([IsolateLeader, IsolateLeader]);
+        }
+        self
     }
 
     pub(super) fn without_transactions(seed: u64) -> Self {

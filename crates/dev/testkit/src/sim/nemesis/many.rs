@@ -4,8 +4,11 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use holdfast_replica::Role;
+
 use super::super::cluster::{Cluster, LinkState};
 use super::super::faults::FaultKind;
+use super::super::turnover::machine_of;
 use super::strikes::all;
 use super::{Action, Nemesis};
 
@@ -17,6 +20,12 @@ const OUTAGE_MORE_MS: u64 = 7_000;
 const STAGGER_MAX_MS: u64 = 1_000;
 
 impl Nemesis {
+    /// Returns the same nemesis, which isolates a leader together with its learner if there is one.
+    #[must_use]
+    pub(in crate::sim) fn isolating_learners(self) -> Self {
+        Self { isolates_learners: true, ..self }
+    }
+
     /// Cuts a minority off, or all links of one machine in one direction.
     pub(super) fn partition_for_long(
         &mut self,
@@ -44,6 +53,14 @@ impl Nemesis {
 
     /// Cuts off the machine that leads most ranges, until the others have elected new leaders.
     pub(super) fn isolate_leader(&mut self, cluster: &mut Cluster, fault: u64) -> bool {
+        if let Some(pair) = self.isolates_learners.then(|| leader_and_learner(cluster)).flatten() {
+            let others: Vec<_> = (0..cluster.nodes()).filter(|it| !pair.contains(it)).collect();
+            cluster.say(format_args!("machines {pair:?} hear only each other"));
+            self.links.insert(fault, all(&pair, &others, LinkState::Cut));
+            self.apply_links(cluster);
+            self.plan(cluster, fault, OUTAGE_MIN, Action::EndLinks);
+            return !others.is_empty();
+        }
         let order = self.shuffled(cluster).into_iter();
         let Some(leader) = order.max_by_key(|machine| cluster.led_by(*machine)) else {
             return false;
@@ -93,4 +110,18 @@ impl Nemesis {
         }
         !free.is_empty()
     }
+}
+
+/// Returns the machines of a range's leader and of its learner, if any range has a learner.
+fn leader_and_learner(cluster: &Cluster) -> Option<[usize; 2]> {
+    (0..cluster.nodes()).find_map(|leader| {
+        let hosted = cluster.node(leader)?.registry().hosted();
+        let mut led = hosted.values().filter(|it| it.replica.leader().role == Role::Leader);
+        led.find_map(|led| {
+            let membership = led.replica.membership();
+            let votes = |id| membership.voters.iter().any(|voters| voters.contains(id));
+            let (_, node) = membership.members.iter().find(|(id, _)| !votes(id))?;
+            Some([leader, machine_of(cluster, *node)?])
+        })
+    })
 }

@@ -142,6 +142,7 @@ pub struct Nemesis {
     recovery: Option<Recovery>,
     /// Whether the next fault waits until all replicas have caught up.
     waits_for_all: bool,
+    isolates_learners: bool,
     /// Whether clocks run at the lowest or the highest rate only.
     has_extreme_clocks: bool,
     /// The error of wall clocks that is still to be corrected.
@@ -172,6 +173,7 @@ impl Nemesis {
             over: Duration::ZERO,
             recovery: None,
             waits_for_all: false,
+            isolates_learners: false,
             has_extreme_clocks: false,
             skew: None,
         }

@@ -110,7 +110,7 @@ impl Options {
     }
 
     /// Whether no script replaces the storm.
-    fn has_storm(&self) -> bool {
+    pub(super) fn has_storm(&self) -> bool {
         !self.has_operator && self.splits.is_none_or(Splitting::is_random)
     }
 }
