@@ -122,9 +122,7 @@ impl Replica {
 impl ReplicaState {
     /// Returns the index that a read has to wait for. Joins a round if that is necessary.
     pub(crate) async fn confirm_read(self: &Arc<Self>) -> Result<ReadIndex, ReadError> {
-        let (responder, found) = oneshot::channel();
-        self.enqueue(responder)?;
-        match found.await {
+        match self.enqueue()?.await {
             Ok(found) => Ok(found),
             // Boxed, so that the state of a get stays small.
             Err(_) => Box::pin(self.join_round()).await,
@@ -143,7 +141,9 @@ impl ReplicaState {
         }
     }
 
-    fn enqueue(self: &Arc<Self>, responder: Responder) -> Result<(), ReadError> {
+    /// Adds a read to the next request. The receiver fails if the read needs a round.
+    pub(crate) fn enqueue(self: &Arc<Self>) -> Result<oneshot::Receiver<ReadIndex>, ReadError> {
+        let (responder, found) = oneshot::channel();
         let UnconfirmedReads { confirmer, responders } = &self.unconfirmed;
         let mut responders = responders.lock();
         let count = responders.len();
@@ -154,7 +154,7 @@ impl ReplicaState {
         if count > 0 || confirmer.0.try_send(Arc::downgrade(self)).is_ok() {
             responders.push(responder);
         }
-        Ok(())
+        Ok(found)
     }
 
     fn confirm_leader(&self, request: &ConfirmRange) -> ConfirmResult {

@@ -4,8 +4,8 @@
 //! A node opens a [`Replica`] for each range that it hosts, and runs it on a *reactor*, a thread
 //! with a single-threaded runtime. The replica keeps its log in the *journal*, the write-ahead log
 //! that all replicas of the node share. It applies committed entries to a state machine (`kv`),
-//! which stores its data in an *engine* (`lsm`). A linearizable read waits for a *round*, one
-//! exchange in which a quorum confirms the leader and its commit index.
+//! which stores its data in an *engine* (`lsm`). A linearizable read waits until a quorum has
+//! confirmed the leader and its commit index.
 //!
 //! Some exported types belong to protocols that involve several ranges:
 //! * A split copies the range's data to a new range (`SeedAttempt`, `StagedSeed`), which also
@@ -33,7 +33,7 @@
 //! Must never know: tonic servers, sockets, unrelated ranges, placement.
 //! Invariants:
 //! * A command that is reported as committed is in the journals of a quorum.
-//! * A read joins a round that starts after it arrived, never one in flight.
+//! * A read uses a confirmation that starts after it arrived, never one in flight.
 //! * A command that may have been appended is never reported as certainly not executed.
 //! * openraft's types do not leave this crate, and its own encoding is never stored or sent.
 //!

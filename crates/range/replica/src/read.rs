@@ -14,6 +14,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use futures_util::future::join_all;
 use holdfast_env::defect;
 use holdfast_kv::{ReadPoint, Reader};
 use holdfast_model::{RangeEpoch, Revision, Term};
@@ -123,12 +125,45 @@ impl Replica {
                     (self.inner.leadership.info().term, Some(bound))
                 }
             };
-            // Waits for `min_point`, if the request has one.
-            let point = self.reach(request).await?;
-            self.inner.check_health_of_read()?;
-            let epoch = RangeEpoch(self.inner.progress.epoch.load(Ordering::Acquire));
-            Ok(ReadView { reader: self.inner.reader.clone(), point, staleness, term, epoch })
+            self.view(request, term, staleness).await
         })
+    }
+
+    /// Like [`Replica::read`] on each replica, but it costs less if all reads are linearizable.
+    /// Such a read then gives up instead of joining a round. Repeat a read that has no view alone.
+    pub async fn read_all(reads: &[(&Self, ReadRequest)]) -> Vec<Option<ReadView>> {
+        if reads.iter().any(|(_, request)| request.level != ReadLevel::Linearizable) {
+            let views = reads.iter().map(|(replica, request)| replica.read(request));
+            return join_all(views.map(|view| view.map(Result::ok))).await;
+        }
+        let _wait = stages::wait(Stage::Replication);
+        // A follower delays its commits unless a read has subscribed to them.
+        let enqueue =
+            |Self { inner }: &Self| (inner.enqueue().ok(), inner.progress.applied.subscribe());
+        let queued: Vec<_> = reads.iter().map(|(replica, _)| enqueue(replica)).collect();
+        let mut views = Vec::with_capacity(reads.len());
+        for ((replica, request), (found, _subscription)) in reads.iter().zip(queued) {
+            let view = async {
+                let found = request.deadline.limit(found?).await.ok()?.ok()?;
+                replica.applied(found.index, request.deadline).await.ok()?;
+                replica.view(request, Term(found.term), None).await.ok()
+            };
+            views.push(view.await);
+        }
+        views
+    }
+
+    /// Returns the view for a read that is confirmed, once the replica has reached its `min_point`.
+    async fn view(
+        &self,
+        request: &ReadRequest,
+        term: Term,
+        staleness: Option<StalenessBound>,
+    ) -> Result<ReadView, ReadError> {
+        let point = self.reach(request).await?;
+        self.inner.check_health_of_read()?;
+        let epoch = RangeEpoch(self.inner.progress.epoch.load(Ordering::Acquire));
+        Ok(ReadView { reader: self.inner.reader.clone(), point, staleness, term, epoch })
     }
 
     /// Waits until this replica has applied the split that gave its range `epoch`. Returns the

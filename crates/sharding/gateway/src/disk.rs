@@ -9,6 +9,8 @@
 use std::io;
 use std::time::Duration;
 
+use futures_util::TryFutureExt;
+use futures_util::future::join_all;
 use holdfast_kv as kv;
 use holdfast_runtime::account::{Account, RequestMemory};
 use holdfast_runtime::request::RequestId;
@@ -29,6 +31,8 @@ const FORWARDED_LOOKUPS_MAX: usize = 32;
 /// Concurrent scans of one keyspace, per reactor. They mostly need CPU time, so this is one per
 /// core by default.
 const SCAN_THREADS_PER_REACTOR: usize = 2;
+/// Minimum number of scans that share a job, if a request has that many.
+const JOB_SCANS_MIN: usize = 8;
 /// Keyspaces that can run all their scans at the same time. A scan can take a minute and cannot be
 /// preempted, so one keyspace must not occupy all threads.
 const SCANNING_KEYSPACES: usize = 4;
@@ -161,27 +165,65 @@ impl DiskReader {
         job: impl FnOnce(&kv::Reader) -> kv::Result<T> + Send + 'static,
     ) -> BoxFuture<'_, Result<T, ApiError>> {
         let reader = reader.clone();
+        let job = move |wanted: &CallerInterest| job(&while_wanted(&reader, wanted));
+        Box::pin(async move { self.run(kind, deadline, job).await?.map_err(engine_error) })
+    }
+
+    /// Like [`Self::read_disk`] for many scans, which share a few jobs because each job wakes a
+    /// thread. Runs `scan` on each reader with its input, and returns the results in order.
+    pub(crate) async fn scan_each<I: Send + 'static, T: Send + 'static>(
+        &self,
+        deadline: Deadline,
+        mut scans: Vec<(kv::Reader, I)>,
+        scan: fn(&kv::Reader, I) -> kv::Result<T>,
+    ) -> impl Iterator<Item = Result<T, ApiError>> + use<I, T> {
+        let length = scans.len().div_ceil(self.scans_max).max(JOB_SCANS_MIN);
+        let mut jobs = Vec::new();
+        while !scans.is_empty() {
+            let scans: Vec<_> = scans.drain(..length.min(scans.len())).collect();
+            let count = scans.len();
+            let job = move |wanted: &CallerInterest| {
+                let scans = scans.into_iter().take_while(|_| wanted.is_wanted());
+                let scan = |(reader, input)| scan(&while_wanted(&reader, wanted), input);
+                scans.map(scan).map(|result| result.map_err(engine_error)).collect::<Vec<_>>()
+            };
+            let failed = move |error: ApiError| (0..count).map(|_| Err(error.clone())).collect();
+            jobs.push(self.run(ReadKind::Scan, deadline, job).unwrap_or_else(failed));
+        }
+        join_all(jobs).await.into_iter().flatten()
+    }
+
+    async fn run<T: Send + 'static>(
+        &self,
+        kind: ReadKind,
+        deadline: Deadline,
+        job: impl FnOnce(&CallerInterest) -> T + Send + 'static,
+    ) -> Result<T, ApiError> {
         let read = async move {
             let _wait = stages::wait(Stage::Read);
             let permit = self.acquire_permit(kind).await;
             let job = move |wanted: &CallerInterest| {
                 let _held_until_the_end = permit;
-                let wanted = wanted.clone();
-                job(&reader.while_wanted(move || wanted.is_wanted()))
+                job(wanted)
             };
-            let answer = self.pool_for(kind).answer(job).await.map_err(|error| match error {
+            self.pool_for(kind).answer(job).await.map_err(|error| match error {
                 PoolError::Full => ApiError::Overloaded {
                     what: format!("{READS_MAX} reads are waiting for the disk"),
                     retry_after: RETRY_AFTER,
                 },
                 PoolError::Panicked => ApiError::Defect(RequestId::current_or_new()),
                 error => ApiError::NotReady(format!("cannot read from disk: {error}")),
-            })?;
-            answer.map_err(engine_error)
+            })
         };
         let late = |_| ApiError::Deadline("the read from disk did not finish in time".into());
-        Box::pin(async move { deadline.limit(read).await.map_err(late)? })
+        deadline.limit(read).await.map_err(late)?
     }
+}
+
+/// Returns `reader` for a read that stops when its caller no longer waits.
+fn while_wanted(reader: &kv::Reader, wanted: &CallerInterest) -> kv::Reader {
+    let wanted = wanted.clone();
+    reader.while_wanted(move || wanted.is_wanted())
 }
 
 /// Converts an error of the state machine into the error of a read.

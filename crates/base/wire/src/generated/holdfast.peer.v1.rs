@@ -1608,7 +1608,7 @@ pub struct ForwardRequest {
     pub trace_id_high: u64,
     #[prost(fixed64, tag = "14")]
     pub trace_id_low: u64,
-    #[prost(oneof = "forward_request::Work", tags = "10, 11, 12")]
+    #[prost(oneof = "forward_request::Work", tags = "10, 11, 12, 15")]
     pub work: ::core::option::Option<forward_request::Work>,
 }
 /// Nested message and enum types in `ForwardRequest`.
@@ -1624,7 +1624,24 @@ pub mod forward_request {
         /// the time is over, the place in the queue kept alive meanwhile.
         #[prost(bytes, tag = "12")]
         LockWait(::prost::bytes::Bytes),
+        /// Requires cluster version 7. `range_id` is the first of the ranges.
+        #[prost(message, tag = "15")]
+        Scans(super::ForwardScans),
     }
+}
+/// The reads of one scan in several ranges of a keyspace. The sender repeats a failed one alone.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ForwardScans {
+    #[prost(message, repeated, tag = "1")]
+    pub scans: ::prost::alloc::vec::Vec<ForwardRangeScan>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ForwardRangeScan {
+    #[prost(uint64, tag = "1")]
+    pub range_id: u64,
+    /// Its query is `scan`.
+    #[prost(message, optional, tag = "2")]
+    pub read: ::core::option::Option<ForwardRead>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ForwardRead {
@@ -1863,6 +1880,9 @@ pub struct ForwardResponse {
     /// unchanged: whether the range confirms it.
     #[prost(bool, tag = "30")]
     pub unchanged: bool,
+    /// scans: one per range.
+    #[prost(message, repeated, tag = "32")]
+    pub scans: ::prost::alloc::vec::Vec<ForwardResponse>,
     /// Set if it failed; an outcome then says that a place may be left in a lock's queue.
     #[prost(message, optional, tag = "9")]
     pub error: ::core::option::Option<super::super::v1::ErrorInfo>,

@@ -379,7 +379,7 @@ impl ForwardHandler for Gateway {
     fn forward(&self, request: ForwardRequest) -> BoxFuture<'static, ForwardResponse> {
         let name = RequestName::Internal(match request.work {
             _ if request.coordinate => "forwarded transaction",
-            Some(Work::Read(_)) => "forwarded read",
+            Some(Work::Read(_) | Work::Scans(_)) => "forwarded read",
             _ => "forwarded write",
         });
         let account = self.account_of(RangeId(request.range_id));

@@ -364,7 +364,7 @@ mod tests {
 
     use super::*;
     use crate::merge::CHUNK_BYTES_MIN;
-    use crate::testing::{Elsewhere, call, gateway_beside, with_response};
+    use crate::testing::{Elsewhere, call, gateway_beside, with_common_version, with_response};
 
     /// Returns 30 common prefixes with 20 keys each.
     fn stored(value: &Bytes) -> BTreeMap<Bytes, Bytes> {
@@ -402,13 +402,25 @@ mod tests {
         let delay = Duration::from_millis(1);
         let spans = Span::split_ring(128);
         let elsewhere = Arc::new(Elsewhere { entries, spans, delay, ..Elsewhere::default() });
-        let gateway = gateway_beside(elsewhere.clone(), 128);
+        let gateway = with_common_version(&gateway_beside(elsewhere.clone(), 128), 7);
         let end = Deadline::after(1_000 * delay);
         let pages: Vec<_> = gateway.scan(&call(), Scan::default()).collect().await;
         let found = pages.into_iter().flat_map(|page| page.unwrap().entries);
         assert!(found.map(|entry| entry.key).eq((0..20_000).map(key)));
         let (reads, rounds) = (elsewhere.reads.load(Relaxed), 1_000 - end.remaining().as_millis());
         assert!(reads <= 3 * 128 && rounds <= 4, "{reads} reads in {rounds} rounds");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn ranges_of_one_node_share_a_request_from_cluster_version_7_on() {
+        for (version, ranges, requests) in [(7, 2, 1), (7, 64, 1), (7, 128, 2), (6, 64, 64)] {
+            let (entries, spans) = (stored(&"v".into()), Span::split_ring(ranges));
+            let elsewhere = Arc::new(Elsewhere { entries, spans, ..Elsewhere::default() });
+            let gateway = with_common_version(&gateway_beside(elsewhere.clone(), ranges), version);
+            let scan = Scan { prefix: "07/".into(), ..Scan::default() };
+            let page = gateway.scan(&call(), scan).next().await.unwrap().unwrap();
+            assert_eq!((page.entries.len(), elsewhere.requests.load(Relaxed)), (20, requests));
+        }
     }
 
     #[tokio::test(start_paused = true)]
@@ -457,7 +469,7 @@ mod tests {
         let entries = stored(&Bytes::from(vec![0; 30_000]));
         let elsewhere = Elsewhere { entries, admits: Some(1), ..Elsewhere::default() };
         let elsewhere = Arc::new(elsewhere);
-        let gateway = gateway_beside(elsewhere.clone(), 2);
+        let gateway = with_common_version(&gateway_beside(elsewhere.clone(), 2), 7);
         let mut pages = gateway.scan(&call(), Scan::default());
         // One of the ranges is refused at first, and the page takes more than a part of each.
         let page = pages.next().await.unwrap().unwrap();

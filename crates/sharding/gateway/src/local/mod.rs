@@ -19,6 +19,7 @@ mod lock_wait;
 mod rates;
 mod read;
 mod read_batching;
+mod scans;
 mod write;
 
 use std::sync::Arc;
@@ -40,6 +41,7 @@ pub(crate) use hot_keys::HotKeyCounter;
 pub(crate) use leadership::{Leadership, leader_lost};
 pub(crate) use lock_wait::step_deadline;
 pub(crate) use rates::RateLimiter;
+pub(crate) use scans::LocalScan;
 
 /// Maximum number of attempts to authorize a request while the keyspace's users keep changing.
 const AUTHORIZATIONS_MAX: usize = 3;

@@ -49,6 +49,13 @@ const REVISION_WAIT: Duration = Duration::from_millis(100);
 /// Maximum number of restarts of a read of the newest state that compaction has overtaken.
 const RESTARTS_MAX: usize = 64;
 
+/// A read that its replica may serve.
+pub(super) struct Confirmed {
+    pub view: ReadView,
+    /// The header of the response, without its point.
+    header: Header,
+}
+
 impl Executor {
     /// Serves `query` of the caller `who` from `replica`. If `abort` completes while the read waits
     /// for the leader or for entries, the read fails with that error.
@@ -65,12 +72,7 @@ impl Executor {
         if cutover::refuses(replica, query) {
             Box::pin(cutover::wait(replica, deadline, || false)).await;
         }
-        let request = ReadRequest {
-            level: spec.level,
-            max_staleness: spec.max_staleness,
-            min_point: spec.min.map(|point| (point.revision, point.clock_ms)),
-            deadline,
-        };
+        let request = request_of(spec, deadline);
         if spec.epoch.0 != 0 && spec.level == ReadLevel::Follower {
             // At the other levels, the confirmation waits for every committed split.
             await_epoch(replica, spec.epoch, deadline).await;
@@ -82,16 +84,41 @@ impl Executor {
             error = abort => return Err(error),
         };
         let range = replica.options().range;
-        let mut view = confirmed.map_err(|error| self.read_error(range, error, spec))?;
+        let view = confirmed.map_err(|error| self.read_error(range, error, spec))?;
+        let mut confirmed = self.check_confirmed(replica, spec, query, view)?;
+        let view = &mut confirmed.view;
+        let result = self.serve_authorized(replica, who, spec, query, &request, view).await;
+        self.respond(replica, who, (spec, query), &confirmed, result)
+    }
+
+    /// Checks that the state which `view` has confirmed may serve `query`.
+    pub(super) fn check_confirmed(
+        &self,
+        replica: &Replica,
+        spec: &ReadSpec,
+        query: &Query,
+        view: ReadView,
+    ) -> Result<Confirmed, ApiError> {
         let epoch = check_epoch(replica, spec.epoch)?;
         if view.reader.is_corrupt() && !query.is_about_users() {
             return Err(ApiError::Corrupt);
         }
         check_not_suspended(replica, query)?;
         let header = Header { term: view.term, epoch, ..self.topology.header_of(replica) };
-        let result = self.serve_authorized(replica, who, spec, query, &request, &mut view).await;
+        Ok(Confirmed { view, header })
+    }
+
+    /// Returns the response for the `result` of a read, if the range has not changed meanwhile.
+    pub(super) fn respond(
+        &self,
+        replica: &Replica,
+        who: &Identity,
+        (spec, query): (&ReadSpec, &Query),
+        Confirmed { view, header }: &Confirmed,
+        result: Result<(kv::ReadPoint, QueryResult), ApiError>,
+    ) -> Result<ReadResponse, ApiError> {
         // After a split, the engine may have dropped keys of the upper half during the read.
-        check_epoch(replica, epoch)?;
+        check_epoch(replica, header.epoch)?;
         let result = result?;
         // The read may have seen what was imported after a suspension.
         check_not_suspended(replica, query)?;
@@ -103,8 +130,8 @@ impl Executor {
         let staleness = bound.map(|it| Staleness { bound: it.bound, clock_based: it.clock_based });
         let now_ms = replica.range_time_ms();
         adjust_expiries(&mut reply, point, now_ms);
-        self.hot_keys.count_query(range, who, spec.level, query, &reply);
-        let header = Header { revision: point.revision, clock_ms: point.clock_ms, ..header };
+        self.hot_keys.count_query(header.range, who, spec.level, query, &reply);
+        let header = Header { revision: point.revision, clock_ms: point.clock_ms, ..*header };
         Ok(ReadResponse { header, now_ms, staleness, reply })
     }
 
@@ -300,6 +327,12 @@ impl Executor {
     }
 }
 
+/// Returns the confirmation that a read needs.
+pub(super) fn request_of(spec: &ReadSpec, deadline: Deadline) -> ReadRequest {
+    let min_point = spec.min.map(|point| (point.revision, point.clock_ms));
+    ReadRequest { level: spec.level, max_staleness: spec.max_staleness, min_point, deadline }
+}
+
 /// Refuses a query of a client while the range is suspended.
 fn check_not_suspended(replica: &Replica, query: &Query) -> Result<(), ApiError> {
     if cutover::refuses(replica, query) { Err(ApiError::Suspended) } else { Ok(()) }
@@ -356,7 +389,7 @@ fn named_revision(spec: &ReadSpec, query: &Query) -> Revision {
 
 /// Runs `read` at one point: the requested one or the newest. If the newest is compacted before it
 /// was read, `read` runs again at a newer one.
-fn read_at_one_point<T>(
+pub(super) fn read_at_one_point<T>(
     reader: &kv::Reader,
     at: ReadAt,
     read: impl Fn(kv::At) -> kv::Result<T>,
@@ -390,7 +423,11 @@ fn read_at_one_point<T>(
 }
 
 /// Reads `query` from the storage engine. Blocks on the disk.
-fn read_engine(reader: &kv::Reader, at: kv::At, query: &Query) -> kv::Result<QueryResult> {
+pub(super) fn read_engine(
+    reader: &kv::Reader,
+    at: kv::At,
+    query: &Query,
+) -> kv::Result<QueryResult> {
     match query {
         Query::Get(key) => reader.get(key, at).map(QueryResult::Get),
         Query::GetMany(keys) => reader.multi_get(keys, at).map(QueryResult::GetMany),

@@ -37,7 +37,7 @@ use holdfast_model::{KeysDigest, KeyspaceId, RangeId, Span, millis, position};
 use holdfast_runtime::Deadline;
 
 use crate::query::{Page, Query, QueryResult, ReadResponse, ReadSpec, ScanQuery, query_limit};
-use crate::router::{Router, fan_out};
+use crate::router::{RangeScan, Router};
 use crate::timing::RequestTimer;
 use crate::token::{Kind, SpanPosition, Token};
 use crate::topology::{Locator, RangeSpan, Topology, no_keyspace};
@@ -509,7 +509,8 @@ impl MergingScan {
         let ScanContext { router, timer } = context;
         let count = self.cursors.len().max(1);
         let mut level = None;
-        let reads = self.wanted().into_iter().map(|(index, limit, bytes_max)| {
+        let wanted = self.wanted();
+        let reads = wanted.iter().map(|&(index, limit, bytes_max)| {
             let cursor = &self.cursors[index];
             let rest = cursor.rest.clone().unwrap_or_default();
             let query = Query::Scan(ScanQuery {
@@ -543,16 +544,14 @@ impl MergingScan {
                     ..ReadSpec::default()
                 },
             };
-            async move {
-                let served = router.read_for_scan(call, place, &spec, &query).await;
-                (index, served, timer.map(RequestTimer::now).unwrap_or_default())
-            }
+            RangeScan { range_span: cursor.range_span, spec, query }
         });
         let reads: Vec<_> = reads.collect();
-        let responses = fan_out(reads).await;
-        let has_read = responses.iter().any(|(_, served, _)| served.is_ok());
+        let now = || timer.map(RequestTimer::now).unwrap_or_default();
+        let responses = router.scan_ranges(call, &self.keyspace, &reads, &now).await;
+        let has_read = responses.iter().any(|(served, _)| served.is_ok());
         // From the last one, because a division moves the cursors behind it.
-        for (index, served, at) in responses.into_iter().rev() {
+        for ((index, ..), (served, at)) in wanted.into_iter().zip(responses).rev() {
             match served {
                 Ok(served) => self.accept(index, served, at)?,
                 Err(error) if has_read && !passed_rate_limit && error.retry_after().is_some() => {}

@@ -78,6 +78,8 @@ impl Router {
                 let served = self.read_locally(&replica, who, &spec, &query, deadline).await;
                 served.map(read_response_message)
             }
+            // The first range must be here, because its keyspace is charged for the whole list.
+            Some(Work::Scans(scans)) => Box::pin(self.serve_scans(who, scans, deadline)).await,
             None => Err(ApiError::Malformed("a forwarded request has no operation".into())),
         }
     }

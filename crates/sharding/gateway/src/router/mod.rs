@@ -33,6 +33,7 @@ mod messages;
 mod outcome;
 mod pages;
 mod retries;
+mod scans;
 mod seen_revisions;
 mod sessions;
 mod splits;
@@ -79,6 +80,7 @@ pub(crate) use coordinators::CoordinatorResult;
 #[cfg(test)]
 pub(crate) use outcome::to_message;
 pub(crate) use retries::RetryBackoff;
+pub(crate) use scans::RangeScan;
 pub(crate) use splits::fan_out;
 
 /// Time reserved for sending the response, so that the client receives the error before its own
@@ -520,6 +522,7 @@ impl Router {
         let left = call.deadline.remaining();
         let needs_leader = match &work {
             Work::Read(read) => convert::level_from(read.level()) != ReadLevel::Follower,
+            Work::Scans(_) => false,
             _ => true,
         };
         let request = self.forward_request(call, range, work, left);

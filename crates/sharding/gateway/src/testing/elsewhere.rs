@@ -45,11 +45,31 @@ pub(crate) struct Elsewhere {
     pub admits: Option<usize>,
     /// Number of reads that were forwarded to it.
     pub reads: AtomicUsize,
+    /// Number of requests that have carried these reads.
+    pub requests: AtomicUsize,
     /// Bytes of the values that it has sent.
     pub value_bytes: AtomicUsize,
 }
 
 impl Elsewhere {
+    fn read(&self, range: RangeId, read: peer::ForwardRead) -> ForwardResponse {
+        let before = self.reads.fetch_add(1, Ordering::Relaxed);
+        let is_refused = !read.admitted && self.admits.is_some_and(|most| before >= most);
+        match read.query {
+            _ if is_refused => refusal(),
+            _ if self.keeps_no_history && read.at_clock_ms > 0 => {
+                let error = Some(ApiError::Compacted { oldest: 1 }.info());
+                ForwardResponse { error, ..ForwardResponse::default() }
+            }
+            Some(Asked::SizeFrom(start)) => self.size(&start),
+            Some(Asked::Get(asked)) => self.get(&asked),
+            Some(Asked::Scan(asked)) => self.scan(range, &asked),
+            Some(Asked::Lease(_)) => self.lease(),
+            Some(Asked::Leases(asked)) => self.list(range, &asked),
+            _ => panic!("not part of any test"),
+        }
+    }
+
     fn scan(&self, range: RangeId, asked: &peer::ForwardScan) -> ForwardResponse {
         assert!(!asked.reverse, "not part of any test");
         let start = Bound::Included(asked.start.clone());
@@ -115,6 +135,21 @@ impl Elsewhere {
     }
 }
 
+/// Returns the response to a read or a list of reads, each of which `read` serves for its range.
+pub(super) fn respond_to_reads(
+    request: peer::ForwardRequest,
+    mut read: impl FnMut(u64, peer::ForwardRead) -> ForwardResponse,
+) -> ForwardResponse {
+    match request.work {
+        Some(Work::Read(one)) => read(request.range_id, one),
+        Some(Work::Scans(list)) => {
+            let scans = list.scans.into_iter().map(|one| read(one.range_id, one.read.unwrap()));
+            ForwardResponse { scans: scans.collect(), ..ForwardResponse::default() }
+        }
+        _ => panic!("not part of any test"),
+    }
+}
+
 fn refusal() -> ForwardResponse {
     let what = "its rate".to_owned();
     let retry_after = Duration::from_secs(1);
@@ -129,23 +164,8 @@ impl ForwardSender for Elsewhere {
         request: peer::ForwardRequest,
         time: Duration,
     ) -> BoxFuture<'static, Result<ForwardResponse, ForwardError>> {
-        let before = self.reads.fetch_add(1, Ordering::Relaxed);
-        let range = RangeId(request.range_id);
-        let Some(Work::Read(read)) = request.work else { panic!("not part of any test") };
-        let is_refused = !read.admitted && self.admits.is_some_and(|most| before >= most);
-        let answer = match read.query {
-            _ if is_refused => refusal(),
-            _ if self.keeps_no_history && read.at_clock_ms > 0 => {
-                let error = Some(ApiError::Compacted { oldest: 1 }.info());
-                ForwardResponse { error, ..ForwardResponse::default() }
-            }
-            Some(Asked::SizeFrom(start)) => self.size(&start),
-            Some(Asked::Get(asked)) => self.get(&asked),
-            Some(Asked::Scan(asked)) => self.scan(range, &asked),
-            Some(Asked::Lease(_)) => self.lease(),
-            Some(Asked::Leases(asked)) => self.list(range, &asked),
-            _ => panic!("not part of any test"),
-        };
+        self.requests.fetch_add(1, Ordering::Relaxed);
+        let answer = respond_to_reads(request, |range, read| self.read(RangeId(range), read));
         let delay = self.delay;
         let late = ForwardError::Unknown(to, "late".to_owned());
         async move { timeout(time, sleep(delay)).await.map(|()| answer).map_err(|_| late) }.boxed()

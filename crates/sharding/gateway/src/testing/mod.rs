@@ -57,7 +57,9 @@ impl LocalNode for Alone {
 
 /// The same in a cluster that has every feature.
 #[derive(Debug)]
-struct Upgraded;
+struct Upgraded {
+    common_version: u32,
+}
 
 impl LocalNode for Upgraded {
     fn node(&self) -> NodeId {
@@ -75,11 +77,21 @@ impl LocalNode for Upgraded {
     fn version(&self) -> u32 {
         u32::MAX
     }
+
+    fn common_version(&self) -> u32 {
+        self.common_version
+    }
 }
 
 /// Returns a gateway like `gateway` in such a cluster.
 pub(crate) fn upgraded(gateway: &Gateway) -> Gateway {
-    Gateway::new(GatewayParts { local: Arc::new(Upgraded), ..gateway.shared.parts.clone() })
+    with_common_version(gateway, 0)
+}
+
+/// The same, where all nodes are known to have reached `common_version`.
+pub(crate) fn with_common_version(gateway: &Gateway, common_version: u32) -> Gateway {
+    let local = Arc::new(Upgraded { common_version });
+    Gateway::new(GatewayParts { local, ..gateway.shared.parts.clone() })
 }
 
 impl ForwardSender for Alone {

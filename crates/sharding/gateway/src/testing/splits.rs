@@ -202,15 +202,17 @@ impl ForwardSender for SplittingNode {
         _: Duration,
     ) -> Forwarded<ForwardResponse> {
         let (range, mut state) = (request.range_id, self.0.lock());
-        let answer = match request.work.unwrap() {
-            Work::Read(read) => state.read(range, read),
-            Work::Command(bytes) | Work::LockWait(bytes) => {
-                state.write(range, kv::Command::decode(bytes).unwrap())
-            }
-        };
         let failed =
             |error: ApiError| ForwardResponse { error: Some(error.info()), ..<_>::default() };
-        std::future::ready(Ok(answer.unwrap_or_else(failed))).boxed()
+        let answer = match request.work {
+            Some(Work::Command(bytes) | Work::LockWait(bytes)) => {
+                state.write(range, kv::Command::decode(bytes).unwrap()).unwrap_or_else(failed)
+            }
+            _ => super::elsewhere::respond_to_reads(request, |range, read| {
+                state.read(range, read).unwrap_or_else(failed)
+            }),
+        };
+        std::future::ready(Ok(answer)).boxed()
     }
 
     fn watch(

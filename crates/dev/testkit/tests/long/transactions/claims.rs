@@ -1,11 +1,12 @@
 //! Writes, reads, expiry and other transactions beside the claims of a transaction.
 
 use holdfast_client::{Client, ReadLevel};
-use holdfast_wire::v1::ErrorCode;
+use holdfast_wire::v1::kv_client::KvClient;
+use holdfast_wire::v1::{ErrorCode, ScanRequest};
 
 use super::point;
 use super::requests::{A, ALL, B, C, code, increment, increment_if, number, read, sums};
-use super::scene::{MOMENT, SECOND, Scene, play};
+use super::scene::{BANK, MOMENT, SECOND, Scene, play};
 
 #[test]
 fn only_one_of_two_transactions_that_check_each_others_key_succeeds() {
@@ -65,6 +66,28 @@ fn only_a_follower_read_shows_the_old_value_of_a_part_after_the_new_one_of_the_h
         scene.wait(MOMENT);
         drop(finish);
         assert_eq!(reads.map(|got| scene.finish(got)), [2, 2, 1], "the part at each read level");
+    });
+}
+
+#[test]
+fn scan_of_all_ranges_waits_for_a_claim_and_reports_its_range_at_the_deadline() {
+    play(|scene| {
+        let finish = scene.hold(point::PROPOSES_FINISH);
+        let _sent = scene.send(0, increment(&[A, B]));
+        scene.reach(&finish);
+        let patient = scene.begin(async |client| client.scan("").collect().await.unwrap());
+        let impatient = scene.connect(2, async |channel| {
+            let request = ScanRequest { keyspace: BANK.into(), ..ScanRequest::default() };
+            let mut request = tonic::Request::new(request);
+            request.set_timeout(MOMENT);
+            KvClient::new(channel).scan(request).await?.into_inner().message().await
+        });
+        let error = scene.finish(impatient).unwrap_err();
+        let reason = format!("the same keys in range {}", scene.range(B).0);
+        assert!(error.message().contains(&reason), "{error}");
+        drop(finish);
+        let total: i64 = scene.finish(patient).into_iter().map(Some).map(number).sum();
+        assert_eq!(total, 2 + 2 + 1);
     });
 }
 

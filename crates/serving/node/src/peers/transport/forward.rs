@@ -194,6 +194,7 @@ impl Transport {
             {
                 Class::Read
             }
+            Work::Scans(scans) if scans.encoded_len() <= SHARED_STREAM_BYTES_MAX => Class::Read,
             _ => return None,
         };
         lanes::conn(&self.inner, node, RangeId(request.range_id), class).ok()
