@@ -43,7 +43,8 @@ option = $(if $($(name)),--$(shell echo $(name) | tr A-Z_ a-z-) $($(name)))
         conformance bench-etcd bench-plan upgrade-test test-rest test-console test-patroni \
         coverage bench-scale bench-profile bench-lists bench-report dist check-platforms test-s3 \
         test-kubernetes bench-footprint package test-deploy test-clients bench-sdk splits operator \
-        transactions disasters neighbors lint-docs release-check size test-all test-crates
+        transactions disasters neighbors lint-docs release-check size test-all test-crates \
+        bench-large
 
 # `##@` begins a group. `make help` lists the targets with `##`, `make help-all` also those with `###`.
 help help-all:
@@ -249,6 +250,9 @@ bench-etcd: ## compare Holdfast with etcd (SECONDS=10 ROUNDS=3 ONLY= CLIENTS= ET
 
 bench-footprint: ### compare memory and disk space with etcd under Kubernetes' requests (SCALE=100)
 	@bench/workloads/run footprint
+
+bench-large: ### run Kubernetes' requests on 24 GB in one etcd keyspace, and replace a node (SCALE=100)
+	@bench/workloads/run large
 
 bench-lists: ### compare the CPU time of lists and counts with etcd (ROUNDS=3 SMALL= HOLDFAST_BINARY=)
 	@bench/workloads/run lists -rounds $(or $(ROUNDS),3) $(if $(SMALL),-small)

@@ -36,6 +36,7 @@ var workloads = append([]workload{
 	{"etcd", compareWithEtcd, 48 * time.Hour},
 	{"lists", compareLists, time.Hour},
 	{"footprint", compareFootprints, 2 * time.Hour},
+	{"large", runLargeKeyspace, 12 * time.Hour},
 }, applicationWorkloads...)
 
 var applicationWorkloads = []workload{
@@ -47,6 +48,7 @@ var applicationWorkloads = []workload{
 	{"renewals", renewLeases, sessionLimit},
 	{"queue", readQueueHead, sessionLimit},
 	{"scans", scanRanges, sessionLimit},
+	{"cold", readColdKeys, sessionLimit},
 	{"forwarding", forwardRequests, sessionLimit},
 	{"distance", distantNodes, sessionLimit},
 	{"rates", findRates, sessionLimit},
@@ -63,7 +65,7 @@ type options struct {
 	concurrency                             []int
 	port, rounds, writers, perNode          int
 	valueBytes, leases, keys, scale         int
-	duration, restTime                      time.Duration
+	duration, restTime, steadyTime          time.Duration
 	small                                   bool
 }
 
@@ -102,13 +104,14 @@ func parseOptions() (o options, _ error) {
 	flag.IntVar(&o.valueBytes, "value-bytes", 256, "size of a value")
 	flag.IntVar(&o.leases, "leases", 5120, "number of leases in the renewals workload")
 	flag.IntVar(&o.keys, "keys", 10*growthKeysMin, "final number of keys in the growth workload")
-	flag.IntVar(&o.scale, "scale", 100, "percent of the data in the etcd and footprint workloads")
+	flag.IntVar(&o.scale, "scale", 100, "percent of the data in the etcd, footprint and large workloads")
 	flag.StringVar(&o.load, "load", "etcd_load", "absolute path of the client of the etcd workload")
 	flag.StringVar(&o.cells, "cells", "", "cells of the etcd workload whose name contains one of `A,B,…`")
 	concurrency := flag.String("concurrency", concurrencyDefault, "numbers of clients in the etcd workload")
 	flag.StringVar(&o.reportDirectory, "report", "", "directory for the report.md of the etcd workload")
 	flag.BoolVar(&o.small, "small", false, "leave out the data set of 100,000 keys in the lists workload")
 	flag.DurationVar(&o.restTime, "rest", 20*time.Second, "idle time after the compaction in the footprint workload")
+	flag.DurationVar(&o.steadyTime, "steady", 15*time.Minute, "length of each steady phase of the large workload")
 	flag.Parse()
 	for field := range strings.SplitSeq(*concurrency, ",") {
 		count, err := strconv.Atoi(field)
@@ -127,6 +130,8 @@ func parseOptions() (o options, _ error) {
 		return o, fmt.Errorf("unexpected argument %q; select workloads with -only", flag.Arg(0))
 	case min(o.rounds, o.writers, o.perNode, o.leases, o.valueBytes, o.scale) < 1 || o.duration <= 0:
 		return o, errors.New("-rounds, -duration, -writers, -per-node, -leases, -value-bytes and -scale must be positive")
+	case o.steadyTime < time.Minute:
+		return o, fmt.Errorf("-steady must be at least 1m, but is %v", o.steadyTime)
 	case o.keys < growthKeysMin:
 		return o, fmt.Errorf("-keys must be at least %d, but is %d", growthKeysMin, o.keys)
 	case !net.ParseIP(o.address).IsLoopback():

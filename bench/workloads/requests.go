@@ -56,11 +56,13 @@ func (s *session) sdkGet(db *holdfast.Client, keys int) request {
 }
 
 // fill writes the first count keys.
-func (s *session) fill(db *holdfast.Client, count int) {
+func (s *session) fill(db *holdfast.Client, count int) { s.fillWith(db, count, s.value) }
+
+func (s *session) fillWith(db *holdfast.Client, count int, value func() []byte) {
 	s.parallel((count+nativeBatch-1)/nativeBatch, loaders, func(batch int) {
 		var puts []holdfast.Op
 		for i := batch * nativeBatch; i < min(count, (batch+1)*nativeBatch); i++ {
-			puts = append(puts, holdfast.OpPut(key(i), s.value()))
+			puts = append(puts, holdfast.OpPut(key(i), value()))
 		}
 		results, err := db.BatchWrite(s.ctx, puts...)
 		s.check(err)

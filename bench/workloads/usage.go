@@ -144,13 +144,18 @@ func diskBytes(directory string) (sum float64) {
 
 func mebibytes(bytes float64) int { return int(bytes / mib) }
 
-// reportPeakMemory compares the largest node with the budget of docs/how-to/plan-capacity.md.
+// reportPeakMemory compares the largest node with its budget.
 func (c *cluster) reportPeakMemory(name string) {
+	_, peak := c.memory("VmHWM")
+	c.report(name, "MiB", series{peak / mib}, limit{AtMost: c.memoryBudget()})
+}
+
+// memoryBudget returns the budget of docs/how-to/plan-capacity.md for one node, in MiB.
+func (c *cluster) memoryBudget() float64 {
 	config := c.output(c.holdfast+"d", append(setFlags(c.settings), "--print-config")...)
 	_, engine, _ := strings.Cut(string(config), "[engine]")
 	caches := c.numberAfter(engine, "cache_bytes =") + c.numberAfter(engine, "index_bytes =")
-	_, peak := c.memory("VmHWM")
-	c.report(name, "MiB", series{peak / mib}, limit{AtMost: math.Floor(1.2 * (caches/mib + 448))})
+	return math.Floor(1.2 * (caches/mib + 448))
 }
 
 func (s *session) numberAfter(text, label string) (number float64) {
