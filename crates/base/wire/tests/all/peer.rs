@@ -39,6 +39,7 @@ messages! {
     ForwardNamedLock ForwardOutcome ForwardPassword ForwardPermission ForwardRead ForwardRenewal
     ForwardRenewed ForwardRequest ForwardResolved ForwardResponse ForwardScan ForwardSize
     ForwardStages ForwardTxn ForwardTxnResult ForwardUnchanged ForwardVersions ForwardWatchRequest
+    ForwardRangeScan ForwardScans
     ForwardWatchResponse FoundRequest FoundResponse Frame HandshakeRequest HandshakeResponse Hello
     HighestIds JoinRequest JoinResponse KeyspacePort LedRange LogEntry LogId LogRun Message
     ConfirmRange ConfirmRequest ConfirmResponse ConfirmResult OverQuota RateDemand RateDemands
