@@ -102,7 +102,8 @@ kinds! {
     /// machine to another.
     Firewall,
     /// The machine that leads most ranges is cut off for an election. If clock rates are extreme,
-    /// its clock is the only slow one, so that its leases last longest.
+    /// its clock is the only slow one, so that its leases last longest. In runs with readers, a
+    /// leader that has a learner is cut off together with it instead.
     IsolateLeader,
 }
 

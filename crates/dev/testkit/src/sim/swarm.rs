@@ -6,7 +6,7 @@
 //!
 //! Most runs inject faults for 5 or 12 s. These shares of the seeds add further conditions:
 //! * 40 %: nodes join, leave and are replaced.
-//! * 30 %: nodes keep [reading](super::readers) from their replicas, and a leader is isolated
+//! * 25 %: nodes keep [reading](super::readers) from their replicas, and a leader is isolated
 //!   together with its learner.
 //! * 25 %: nodes pause or lose power in rare states, tasks stall, and threads or file descriptors
 //!   run out.

@@ -1,8 +1,9 @@
 //! Sends the reads of a scan to its ranges (shards), with one query for each node.
 //!
 //! The reads for one node form a *list*, which that node [serves together](crate::local). A read
-//! that fails in its list is repeated *alone*, with the retries of any other read. So a list needs
-//! no handling of splits, elections or lagging replicas.
+//! that fails in its list is repeated *alone*, with the retries of any other read, unless its
+//! deadline has passed or the node is overloaded. So a list needs no retries of its own after a
+//! split or an election.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
