@@ -38,7 +38,7 @@ use prost::Message;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 
-use self::backpressure::pause;
+use self::backpressure::delay;
 pub(crate) use self::backpressure::{Backpressure, WriteStall};
 pub use self::backpressure::{adds_data, ends_transactions};
 use self::gate::ClosedGate;
@@ -57,6 +57,8 @@ use crate::unapplied::{UnappliedTtls, shortest_lifetime_ms};
 
 /// Time that an overloaded client is asked to wait.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
+/// Interval at which a delayed command checks whether the engine has caught up.
+const RESAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A command that is durable on a quorum and applied here.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -216,15 +218,20 @@ impl Proposer {
         let is_full = self.node_budget.rejects_new_data();
         let backpressure =
             if is_full { self.backpressure.resample() } else { self.backpressure.check() };
-        match backpressure {
-            Ok(0) => {}
-            found if adds_data(command) => self.slow_down(found, deadline).await?,
-            _ => {}
-        }
-        let permits = match self.admit(command.weight() as u64) {
+        let bytes = command.weight() as u64;
+        let wait = match backpressure {
+            Ok(0) => Duration::ZERO,
+            found if adds_data(command) => delay_or_refusal(found, bytes)?,
+            _ => Duration::ZERO,
+        };
+        let permits = match self.admit(bytes) {
             Err(_) if ends_transactions(command) => None,
             permits => Some(permits?),
         };
+        if !wait.is_zero() {
+            // It keeps its permits, which bound the memory of all delayed commands.
+            Box::pin(self.slow_down(wait, bytes, deadline)).await?;
+        }
         let state = Arc::new(ProposalState::default());
         let (sender, mut outcome) = oneshot::channel();
         let responder = Responder { sender, _permits: permits };
@@ -321,23 +328,26 @@ impl Proposer {
         }
     }
 
-    /// Delays a command that adds data while flushes and compactions are behind, the longer the
-    /// further behind they are: writers slow down to the speed of the disk before they are refused.
+    /// Delays a command of `bytes` by `wait`, which changes with the overload. It leaves the command
+    /// half of its time.
     async fn slow_down(
         &self,
-        found: Result<u32, WriteStall>,
+        mut wait: Duration,
+        bytes: u64,
         deadline: Deadline,
     ) -> Result<(), ProposeError> {
-        let overload = found.map_err(|reason| match reason {
-            WriteStall::CompactionDebt => {
-                overloaded("flushes and compactions of the range are falling behind")
-            }
-            WriteStall::JournalBacklog => ProposeError::DiskBehind { retry_after: RETRY_AFTER },
-            WriteStall::Full => ProposeError::DiskFull,
-        })?;
         holdfast_env::sometimes!(WRITE_SLOWED);
         let _wait = stages::wait(Stage::Admission);
-        deadline.limit(sleep(pause(overload))).await.map_err(|_| ProposeError::Deadline)
+        let (limit, mut waited) = (Deadline::after(deadline.remaining() / 2), Duration::ZERO);
+        while waited < wait && !limit.has_passed() && self.leadership.is_leader() {
+            let step = (wait - waited).min(RESAMPLE_INTERVAL);
+            sleep(step.min(limit.remaining())).await;
+            waited += step;
+            if waited < wait {
+                wait = delay_or_refusal(self.backpressure.resample(), bytes)?;
+            }
+        }
+        Ok(())
     }
 
     /// Refuses (or admits again) commands that add data to the range, independently of the node's
@@ -369,6 +379,17 @@ impl Proposer {
         let node = node.ok_or_else(|| overloaded(self.node_budget.name()))?;
         Ok([range, node])
     }
+}
+
+/// Returns the delay of a command that adds `bytes`, given the state that [`Backpressure`] found.
+fn delay_or_refusal(found: Result<u32, WriteStall>, bytes: u64) -> Result<Duration, ProposeError> {
+    found.and_then(|overload| delay(overload, bytes)).map_err(|reason| match reason {
+        WriteStall::CompactionDebt => {
+            overloaded("flushes and compactions of the range are falling behind")
+        }
+        WriteStall::JournalBacklog => ProposeError::DiskBehind { retry_after: RETRY_AFTER },
+        WriteStall::Full => ProposeError::DiskFull,
+    })
 }
 
 /// Returns the operations of a command.

@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_methods)] // Virtual time is read off tokio's paused clock.
 #![allow(clippy::unwrap_used)] // Test helpers count as tests.
 
+mod backpressure;
 mod captures;
 mod clocks;
 mod cluster;
