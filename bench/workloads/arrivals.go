@@ -6,6 +6,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	launcher "holdfast/conformance/cluster"
 )
 
 const (
@@ -21,6 +23,9 @@ func (c *cluster) arrivals(perSecond float64, send request) contender {
 	return func(d time.Duration) sample {
 		var result sample
 		var mutex sync.Mutex
+		timer, err := launcher.NewTimer()
+		c.check(err)
+		defer timer.Close()
 		before, begun := c.read(), time.Now()
 		plan := []time.Time{begun}
 		for at := time.Duration(0); at < d; {
@@ -29,7 +34,7 @@ func (c *cluster) arrivals(perSecond float64, send request) contender {
 		}
 		var requests sync.WaitGroup
 		for _, due := range plan {
-			time.Sleep(time.Until(due))
+			c.check(timer.SleepUntil(due))
 			requests.Go(func() {
 				operations := send(0)
 				latency := time.Since(due)

@@ -105,10 +105,12 @@ func (r *largeRun) kill(node int) {
 	r.servers.Terminate(syscall.SIGKILL, node)
 }
 
-// recover starts the node that is down, and waits until every range has all its replicas again.
+// recover starts the node that is down, and waits until the cluster and that node are healthy.
 func (r *largeRun) recover() {
-	r.check(r.restart())
+	// A node with an empty disk is unready until it has its data, which takes minutes.
+	r.check(r.servers.StartStopped())
 	r.output(r.holdfast, "--endpoints", strings.Join(r.endpoints, ","), "--timeout", "2h", "cluster", "wait")
+	r.check(r.restart())
 }
 
 func (r *largeRun) notePeakMemory() {

@@ -31,6 +31,12 @@ func delayConnections(listener net.Listener, target string, delay time.Duration)
 
 // copyLate copies until either connection fails, and then closes the one that it writes.
 func copyLate(to, from net.Conn, delay time.Duration) {
+	defer to.Close()
+	timer, err := NewTimer()
+	if err != nil {
+		return
+	}
+	defer timer.Close()
 	type chunk struct {
 		bytes []byte
 		due   time.Time
@@ -47,10 +53,12 @@ func copyLate(to, from net.Conn, delay time.Duration) {
 		}
 	}()
 	for next := range chunks {
-		time.Sleep(time.Until(next.due))
-		if _, err := to.Write(next.bytes); err != nil {
+		err := timer.SleepUntil(next.due)
+		if err == nil {
+			_, err = to.Write(next.bytes)
+		}
+		if err != nil {
 			_ = from.Close()
 		}
 	}
-	_ = to.Close()
 }

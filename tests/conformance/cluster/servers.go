@@ -173,16 +173,24 @@ func (c *Cluster) Terminate(signal syscall.Signal, indexes ...int) {
 // Restart starts the servers that are not running, with additional flags, and waits until all
 // servers are healthy.
 func (c *Cluster) Restart(flags ...string) error {
+	if err := c.StartStopped(flags...); err != nil {
+		return err
+	}
+	for i, s := range c.servers {
+		if err := s.awaitHealth(access.URL(c.Pages[i]) + "/health"); err != nil {
+			return fmt.Errorf("%s on %s: %w", c.Name, c.Endpoints[i], err)
+		}
+	}
+	return nil
+}
+
+// StartStopped is like Restart, but does not wait.
+func (c *Cluster) StartStopped(flags ...string) error {
 	for _, s := range c.servers {
 		if !s.isRunning() {
 			if err := s.start(flags); err != nil {
 				return err
 			}
-		}
-	}
-	for i, s := range c.servers {
-		if err := s.awaitHealth(access.URL(c.Pages[i]) + "/health"); err != nil {
-			return fmt.Errorf("%s on %s: %w", c.Name, c.Endpoints[i], err)
 		}
 	}
 	return nil
