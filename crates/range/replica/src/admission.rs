@@ -58,6 +58,11 @@ impl Admission {
         })
     }
 
+    /// Creates another budget of this size.
+    pub(crate) fn of_same_size(&self, name: &'static str) -> Arc<Self> {
+        Self::new(name, self.bytes_max)
+    }
+
     /// Takes `bytes` out of the budget until the permit is dropped; `None` if they do not fit.
     ///
     /// A command larger than the whole budget is admitted if nothing else is in flight. Otherwise

@@ -57,6 +57,13 @@ impl ReplicaState {
         }
         self.sleep.note_request();
         // The paths that may wait are boxed, so that the state of a put stays small.
+        if self.proposer.must_slow_down(command) {
+            // This comes first, so that no transaction, split or backup waits for the command.
+            Box::pin(self.proposer.slow_down(command, deadline, &*self.entropy)).await?;
+            if !recheck(command).await {
+                return Err(ProposeError::Outdated);
+            }
+        }
         if let Some(step @ (Prepare(_) | Decide(_) | Finish(_))) = operations(command).next() {
             return Box::pin(self.propose_step(command, step, deadline, waited, recheck)).await;
         }

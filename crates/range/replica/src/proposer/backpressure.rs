@@ -1,30 +1,19 @@
 //! Write backpressure: decides whether commands that add data are accepted, delayed or refused.
 //!
-//! They are delayed while the storage engine's flushes and compactions fall behind, and refused if
-//! those are far behind, or if the disk or the journal (the node's shared log) is full. Commands
-//! that free space are always accepted.
-//!
-//! The delay is proportional to a command's size, so small writes pass beside a bulk load. It grows
-//! exponentially with the *overload*, the lag of the engine. So it finds the speed of any disk for
-//! any number of writers, and a compaction that takes minutes needs only a few more steps of
-//! overload than one that takes seconds.
+//! They are [delayed](super::delay) while the storage engine's flushes and compactions fall behind,
+//! and refused if those are far behind, or if the disk or the journal (the node's shared log) is
+//! full. Commands that free space are always accepted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::time::Duration;
 
 use holdfast_kv::{Command, Operation};
 
-use super::operations;
+use super::{RETRY_AFTER, operations, overloaded};
+use crate::error::ProposeError;
 
 /// The overload at which commands that add data are refused.
-const OVERLOAD_MILLI: u32 = 1_000;
-/// The delay for each byte of a command at the smallest overload: 100 MB/s for each writer.
-const BYTE_DELAY_MIN: Duration = Duration::from_nanos(10);
-/// The overload by which the delay doubles. It reaches a millisecond for each byte.
-const DOUBLING_MILLI: u32 = 60;
-/// A command with a longer delay is refused. So large commands stop before small ones do.
-const DELAY_MAX: Duration = Duration::from_secs(120);
+pub(super) const OVERLOAD_MILLI: u32 = 1_000;
 
 /// The reason why commands that add data are refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +25,18 @@ pub(crate) enum WriteStall {
     JournalBacklog,
     /// The disk or the journal has no space.
     Full,
+}
+
+impl From<WriteStall> for ProposeError {
+    fn from(reason: WriteStall) -> Self {
+        match reason {
+            WriteStall::CompactionDebt => {
+                overloaded("flushes and compactions of the range are falling behind")
+            }
+            WriteStall::JournalBacklog => Self::DiskBehind { retry_after: RETRY_AFTER },
+            WriteStall::Full => Self::DiskFull,
+        }
+    }
 }
 
 /// Whether commands that add data are accepted. While they are, the state is sampled once per Raft
@@ -97,18 +98,6 @@ impl Backpressure {
         self.overload_milli.store(found.unwrap_or(OVERLOAD_MILLI), Ordering::Relaxed);
         found
     }
-}
-
-/// Returns the delay of a command of `bytes` at this overload.
-pub(super) fn delay(overload_milli: u32, bytes: u64) -> Result<Duration, WriteStall> {
-    if overload_milli == 0 {
-        return Ok(Duration::ZERO);
-    }
-    let milli = overload_milli.min(OVERLOAD_MILLI);
-    let (doublings, rest) = (milli / DOUBLING_MILLI, milli % DOUBLING_MILLI);
-    let per_byte = BYTE_DELAY_MIN * (1 << doublings) * (DOUBLING_MILLI + rest) / DOUBLING_MILLI;
-    let delay = per_byte.saturating_mul(u32::try_from(bytes).unwrap_or(u32::MAX));
-    if delay > DELAY_MAX { Err(WriteStall::CompactionDebt) } else { Ok(delay) }
 }
 
 /// Whether a command may add data. Commands that free space are accepted even if the disk is full.
@@ -192,20 +181,12 @@ mod tests {
     }
 
     #[test]
-    fn writers_slow_down_evenly_before_they_are_refused() {
+    fn writers_are_refused_only_while_the_engine_is_far_behind() {
         let overload = Arc::new(AtomicU32::new(0));
         let engine = overload.clone();
         let backpressure = Backpressure::new(move || Ok(engine.load(Ordering::Relaxed)));
-        let mut delays = Vec::new();
-        for milli in (0..1_000).step_by(50) {
-            overload.store(milli, Ordering::Relaxed);
-            let _ = backpressure.resample();
-            delays.push(delay(backpressure.check().unwrap(), 1_000).unwrap());
-        }
-        assert_eq!(delays[0], Duration::ZERO);
-        let is_even = |pair: &[Duration]| pair[0] < pair[1] && pair[1] <= 2 * pair[0];
-        assert!(delays[1..].windows(2).all(is_even), "no step is a cliff: {delays:?}");
-        assert_eq!(delay(950, 1 << 20), Err(WriteStall::CompactionDebt));
+        overload.store(999, Ordering::Relaxed);
+        assert_eq!(backpressure.resample(), Ok(999));
         overload.store(1_000, Ordering::Relaxed);
         assert_eq!(backpressure.resample(), Err(WriteStall::CompactionDebt));
         assert_eq!(backpressure.check(), Err(WriteStall::CompactionDebt));

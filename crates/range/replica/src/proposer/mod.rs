@@ -19,6 +19,7 @@
 //! commands that add data are accepted.
 
 mod backpressure;
+mod delay;
 mod gate;
 mod packer;
 mod pipeline;
@@ -32,13 +33,12 @@ use holdfast_kv::command::Split;
 use holdfast_kv::{Command, Operation, Outcome, ReadPoint, Reader};
 use holdfast_model::{RangeEpoch, Term};
 use holdfast_runtime::stages::{self, Stage};
-use holdfast_runtime::{Deadline, Pool, Segments, sleep};
+use holdfast_runtime::{Deadline, Pool, Segments};
 use openraft::errors::ForwardToLeader;
 use prost::Message;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 
-use self::backpressure::delay;
 pub(crate) use self::backpressure::{Backpressure, WriteStall};
 pub use self::backpressure::{adds_data, ends_transactions};
 use self::gate::ClosedGate;
@@ -57,8 +57,6 @@ use crate::unapplied::{UnappliedTtls, shortest_lifetime_ms};
 
 /// Time that an overloaded client is asked to wait.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
-/// Interval at which a delayed command checks whether the engine has caught up.
-const RESAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A command that is durable on a quorum and applied here.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -168,6 +166,8 @@ pub(crate) struct Proposer {
     leadership: Arc<Leadership>,
     range_budget: Arc<Admission>,
     node_budget: Arc<Admission>,
+    /// Limits the commands that are [delayed](delay). Those that free space need the other budgets.
+    delayed_budget: Arc<Admission>,
     /// Decides whether commands that add data are accepted.
     backpressure: Arc<Backpressure>,
     reader: Reader,
@@ -193,6 +193,7 @@ impl Proposer {
         let proposer = Self {
             queue,
             leadership,
+            delayed_budget: range_budget.of_same_size("too many bytes are waiting for compactions"),
             range_budget,
             node_budget,
             backpressure,
@@ -218,20 +219,15 @@ impl Proposer {
         let is_full = self.node_budget.rejects_new_data();
         let backpressure =
             if is_full { self.backpressure.resample() } else { self.backpressure.check() };
-        let bytes = command.weight() as u64;
-        let wait = match backpressure {
-            Ok(0) => Duration::ZERO,
-            found if adds_data(command) => delay_or_refusal(found, bytes)?,
-            _ => Duration::ZERO,
-        };
-        let permits = match self.admit(bytes) {
+        if let Err(reason) = backpressure
+            && adds_data(command)
+        {
+            return Err(reason.into());
+        }
+        let permits = match self.admit(command.weight() as u64) {
             Err(_) if ends_transactions(command) => None,
             permits => Some(permits?),
         };
-        if !wait.is_zero() {
-            // It keeps its permits, which bound the memory of all delayed commands.
-            Box::pin(self.slow_down(wait, bytes, deadline)).await?;
-        }
         let state = Arc::new(ProposalState::default());
         let (sender, mut outcome) = oneshot::channel();
         let responder = Responder { sender, _permits: permits };
@@ -328,28 +324,6 @@ impl Proposer {
         }
     }
 
-    /// Delays a command of `bytes` by `wait`, which changes with the overload. It leaves the command
-    /// half of its time.
-    async fn slow_down(
-        &self,
-        mut wait: Duration,
-        bytes: u64,
-        deadline: Deadline,
-    ) -> Result<(), ProposeError> {
-        holdfast_env::sometimes!(WRITE_SLOWED);
-        let _wait = stages::wait(Stage::Admission);
-        let (limit, mut waited) = (Deadline::after(deadline.remaining() / 2), Duration::ZERO);
-        while waited < wait && !limit.has_passed() && self.leadership.is_leader() {
-            let step = (wait - waited).min(RESAMPLE_INTERVAL);
-            sleep(step.min(limit.remaining())).await;
-            waited += step;
-            if waited < wait {
-                wait = delay_or_refusal(self.backpressure.resample(), bytes)?;
-            }
-        }
-        Ok(())
-    }
-
     /// Refuses (or admits again) commands that add data to the range, independently of the node's
     /// refusal.
     pub(crate) fn reject_new_data(&self, refuse: bool) {
@@ -371,25 +345,18 @@ impl Proposer {
     }
 
     fn admit(&self, bytes: u64) -> Result<[Permit; 2], ProposeError> {
-        let range = self.range_budget.try_acquire(bytes).or_else(|| {
-            self.range_budget.try_acquire_scaled(bytes, self.reader.range_config()?.budget_factor())
-        });
-        let range = range.ok_or_else(|| overloaded(self.range_budget.name()))?;
+        let range = self.acquire(&self.range_budget, bytes)?;
         let node = self.node_budget.try_acquire_share(bytes);
         let node = node.ok_or_else(|| overloaded(self.node_budget.name()))?;
         Ok([range, node])
     }
-}
 
-/// Returns the delay of a command that adds `bytes`, given the state that [`Backpressure`] found.
-fn delay_or_refusal(found: Result<u32, WriteStall>, bytes: u64) -> Result<Duration, ProposeError> {
-    found.and_then(|overload| delay(overload, bytes)).map_err(|reason| match reason {
-        WriteStall::CompactionDebt => {
-            overloaded("flushes and compactions of the range are falling behind")
-        }
-        WriteStall::JournalBacklog => ProposeError::DiskBehind { retry_after: RETRY_AFTER },
-        WriteStall::Full => ProposeError::DiskFull,
-    })
+    /// Takes `bytes` from a budget of the range, which is larger if the range may split.
+    fn acquire(&self, budget: &Arc<Admission>, bytes: u64) -> Result<Permit, ProposeError> {
+        let scaled =
+            || budget.try_acquire_scaled(bytes, self.reader.range_config()?.budget_factor());
+        budget.try_acquire(bytes).or_else(scaled).ok_or_else(|| overloaded(budget.name()))
+    }
 }
 
 /// Returns the operations of a command.

@@ -16,6 +16,7 @@ use holdfast_replica::{
 use holdfast_runtime::{Deadline, JoinHandle, sleep, spawn, timeout};
 use tokio::sync::mpsc;
 
+use crate::backpressure::fall_behind;
 use crate::cluster::{Cluster, Node, RANGE, deadline, elect_late, put, put_operation};
 
 /// Time in which a request is served unless it waits.
@@ -536,4 +537,15 @@ async fn drain_holds_back_only_decisions_and_waits_for_unfinished_ones() {
     let _abandoned = leader.replica.hold_decisions(Deadline::after(SECOND));
     queue(leader, decide(leader, 3, "d")).await.await.unwrap().unwrap();
     cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn step_of_a_transaction_hardly_waits_for_compactions() {
+    let cluster = claimed().await;
+    let leader = cluster.leader().await;
+    fall_behind(leader).await;
+    let value = vec![0; 30_000].into();
+    let large = TxnOperation::Put(Put { key: "other".into(), value, ..Put::default() });
+    let soon = Deadline::after(Duration::from_millis(100));
+    vote(send(leader, prepare_step(9, large), soon)).await;
 }
