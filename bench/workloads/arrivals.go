@@ -26,14 +26,15 @@ func (c *cluster) arrivals(perSecond float64, send request) contender {
 		timer, err := launcher.NewTimer()
 		c.check(err)
 		defer timer.Close()
-		before, begun := c.read(), time.Now()
-		plan := []time.Time{begun}
+		plan := []time.Duration{0}
 		for at := time.Duration(0); at < d; {
 			at += time.Duration(rand.ExpFloat64() / perSecond * float64(time.Second))
-			plan = append(plan, begun.Add(at))
+			plan = append(plan, at)
 		}
+		before, begun := c.read(), time.Now()
 		var requests sync.WaitGroup
-		for _, due := range plan {
+		for _, at := range plan {
+			due := begun.Add(at)
 			c.check(timer.SleepUntil(due))
 			requests.Go(func() {
 				operations := send(0)

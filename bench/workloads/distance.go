@@ -12,7 +12,7 @@ const (
 	roundTrip     = 20 * time.Millisecond
 	distantKeys   = 1000
 	distantPerSec = 200
-	// writePause is longer than the time after which an idle range sleeps.
+	// writePause would put the range to sleep, if it were not among those that were written last.
 	writePause = 4 * time.Second
 )
 
@@ -21,10 +21,11 @@ func distantNodes(s *session) {
 	s.peerDelay = roundTrip / 2
 	requests := map[string][]contender{}
 	names := []string{"Get at the leader", "Get at a follower", "Put at the leader", "Put at a follower", "Put after a pause"}
-	for _, c := range s.startBoth(3) {
-		leader := c.etcdLeader()
-		index := slices.IndexFunc(c.endpoints, func(endpoint string) bool { return endpoint != leader.Endpoints()[0] })
-		follower := s.etcdClient(c.endpoints[index])
+	clusters, leaders := s.startBoth(3), []int{}
+	for _, c := range clusters {
+		index := c.leaderIndex()
+		leaders = append(leaders, index)
+		leader, follower := s.etcdClient(c.endpoints[index]), s.etcdClient(c.endpoints[(index+1)%len(c.endpoints)])
 		s.etcdFill(leader, distantKeys)
 		put := s.etcdPut(leader, distantKeys)
 		// Reads have to wait for the commits of concurrent writes.
@@ -47,6 +48,10 @@ func distantNodes(s *session) {
 	limits := []limit{{AtMost: 1.2}, {AtMost: 1.2}, {AtMost: 1.2}, {}, {AtMost: 1.3}}
 	for i, name := range names {
 		all := s.alternate(requests[name]...)
+		for j, c := range clusters {
+			s.require(c.leaderIndex() == leaders[j], "the leader has changed; repeat the workload")
+			s.require(slices.Min(all[j].roundTrips()) >= 1, "%s took less than a round trip", name)
+		}
 		name = fmt.Sprintf("%s, median in round trips", name)
 		s.report(name, "×", all[0].roundTrips(), limits[i])
 		s.report(name+": etcd", "×", all[1].roundTrips(), limit{})

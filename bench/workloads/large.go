@@ -27,6 +27,7 @@ const (
 	// largeCompactions is the number of compactions in each steady phase.
 	largeCompactions  = 6
 	largeDiskInterval = 2 * time.Second
+	largeSettleLimit  = time.Hour
 	gigabyte          = 1e9
 )
 
@@ -55,6 +56,8 @@ func runLargeKeyspace(s *session) {
 	run := &largeRun{cluster: c, pods: newPodStore(c, int(bytes/podBytes))}
 	s.report("Data", "GB", series{bytes / gigabyte}, limit{})
 	run.timed("Time to fill", run.pods.fill)
+	// The space that these compactions free would hide a later growth.
+	run.timed("Time to finish its compactions", func() { c.awaitIdle(settledShare, settledWindow, largeSettleLimit) })
 	s.report("Disk space of a node after the fill", "GB", series{largestDirectory(c.data) / gigabyte}, limit{})
 
 	ctx, stop := context.WithCancel(s.ctx)
@@ -71,12 +74,11 @@ func (r *largeRun) phases() {
 	diskBefore := r.steady("Steady")
 	updatesBefore := r.pods.updates.Load()
 
-	leader := slices.Index(r.endpoints, r.etcdLeader().Endpoints()[0])
-	r.kill(leader)
+	r.kill(r.leaderIndex())
 	r.timed("Time to restart the leader after SIGKILL", r.recover)
 	r.pods.reportLatencies("Restart")
 
-	replaced := (leader + 1) % largeNodes
+	replaced := (r.leaderIndex() + 1) % largeNodes
 	r.kill(replaced)
 	r.check(os.RemoveAll(filepath.Join(r.data, fmt.Sprint("n", replaced+1))))
 	r.timed("Time to rebuild a node from an empty disk", r.recover)

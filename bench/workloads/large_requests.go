@@ -3,15 +3,20 @@ package main
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"math/rand/v2"
 	"os"
 	"slices"
+	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
@@ -58,14 +63,30 @@ func (p *podStore) key(pod int) string {
 	return fmt.Sprintf("%spod-%08d", namespacePrefix(pod%p.namespaces()), pod)
 }
 
-func newPod() []byte { return objectText(rand.New(rand.NewPCG(rand.Uint64(), 0)), podBytes) }
+// newPod returns a value that ends with a checksum of itself and its key.
+func newPod(key string) []byte {
+	text := objectText(rand.New(rand.NewPCG(rand.Uint64(), 0)), podBytes-crc32.Size)
+	return binary.BigEndian.AppendUint32(text, podChecksum(key, text))
+}
+
+func podChecksum(key string, text []byte) uint32 {
+	return crc32.Update(crc32.ChecksumIEEE([]byte(key)), crc32.IEEETable, text)
+}
+
+// checkPod fails the workload unless entry has key, and a value that was written to it.
+func (p *podStore) checkPod(key string, entry *mvccpb.KeyValue) {
+	p.require(entry != nil && string(entry.Key) == key && len(entry.Value) == podBytes, "%s is missing or cut", key)
+	text, checksum := entry.Value[:podBytes-crc32.Size], entry.Value[podBytes-crc32.Size:]
+	p.require(binary.BigEndian.Uint32(checksum) == podChecksum(key, text), "%s has a wrong value", key)
+}
 
 func (p *podStore) fill() {
 	podAt := func(i int) int { return i * podStride % len(p.revisions) }
 	p.parallel(len(p.revisions)/txnPutsMax, loaders, func(batch int) {
 		var puts []clientv3.Op
 		for i := range txnPutsMax {
-			puts = append(puts, clientv3.OpPut(p.key(podAt(batch*txnPutsMax+i)), string(newPod())))
+			key := p.key(podAt(batch*txnPutsMax + i))
+			puts = append(puts, clientv3.OpPut(key, string(newPod(key))))
 		}
 		// The compare keeps a late copy of an attempt from writing again.
 		first := p.key(podAt(batch * txnPutsMax))
@@ -100,7 +121,7 @@ func (p *podStore) serve(ctx context.Context, compactionInterval time.Duration) 
 	first := p.count()
 	var delivered atomic.Int64
 	delivered.Store(first)
-	go p.watch(&delivered)
+	go p.watch(&delivered, slices.Clone(p.revisions))
 	repeat := func(pause time.Duration, work func()) func() {
 		return func() {
 			for {
@@ -139,7 +160,8 @@ func (p *podStore) keepUpdating(ctx context.Context, writer int) {
 		if rand.N(coldUpdatesDivisor) > 0 {
 			choices /= hotPodsDivisor
 		}
-		pod, value, begun := rand.N(choices)*apiWriters+writer, newPod(), time.Now()
+		pod := rand.N(choices)*apiWriters + writer
+		value, begun := newPod(p.key(pod)), time.Now()
 		revision, found := p.writeIf(p.key(pod), p.revisions[pod], clientv3.OpPut(p.key(pod), string(value)))
 		p.record(updateRequest, begun)
 		// The compare fails only after an earlier attempt has succeeded.
@@ -150,26 +172,39 @@ func (p *podStore) keepUpdating(ctx context.Context, writer int) {
 }
 
 // watch checks that every revision after `delivered` arrives once, in order and with its previous value.
-func (p *podStore) watch(delivered *atomic.Int64) {
+// revisions has those of the Pods at the start.
+func (p *podStore) watch(delivered *atomic.Int64, revisions []int64) {
 	options := []clientv3.OpOption{clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithRev(delivered.Load() + 1)}
 	for response := range p.client.Watch(p.ctx, podPrefix, options...) {
 		p.check(response.Err())
 		for _, event := range response.Events {
 			expected := delivered.Add(1)
 			p.require(event.Kv.ModRevision == expected, "revision %d came for %d", event.Kv.ModRevision, expected)
-			p.require(event.PrevKv != nil, "revision %d came without the previous value", expected)
+			key := string(event.Kv.Key)
+			pod, err := strconv.Atoi(key[strings.LastIndexByte(key, '-')+1:])
+			p.check(err)
+			p.checkPod(p.key(pod), event.Kv)
+			p.checkPod(key, event.PrevKv)
+			p.require(event.PrevKv.ModRevision == revisions[pod], "revision %d has a wrong previous value", expected)
+			revisions[pod] = expected
 		}
 	}
 }
 
 // list reads a random namespace in pages, at the revision of the first page.
 func (p *podStore) list() {
-	from := namespacePrefix(rand.N(p.namespaces()))
+	// The first Pod of a namespace has its number.
+	pod := rand.N(p.namespaces())
+	from := namespacePrefix(pod)
 	end, revision := clientv3.WithRange(clientv3.GetPrefixRangeEnd(from)), int64(0)
 	for left := podsPerNamespace; left > 0; left -= pageKeys {
 		page := p.get(pageRequest, from, end, clientv3.WithLimit(pageKeys), clientv3.WithRev(revision))
 		p.require(page.Count == int64(left) && len(page.Kvs) == pageKeys,
 			"a page has %d of %d keys, but %d are left", len(page.Kvs), page.Count, left)
+		for _, entry := range page.Kvs {
+			p.checkPod(p.key(pod), entry)
+			pod += p.namespaces()
+		}
 		if revision == 0 {
 			revision = page.Header.Revision
 		}

@@ -4,6 +4,7 @@ import (
 	cryptorand "crypto/rand"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"time"
 
@@ -96,6 +97,9 @@ func (c *cluster) etcdLeader() *clientv3.Client {
 		}
 	}
 }
+
+// leaderIndex returns the number of the node that etcdLeader finds.
+func (c *cluster) leaderIndex() int { return slices.Index(c.endpoints, c.etcdLeader().Endpoints()[0]) }
 
 func (s *session) etcdPut(client *clientv3.Client, keys int) request {
 	value := string(s.value())
