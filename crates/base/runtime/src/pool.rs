@@ -59,13 +59,14 @@ impl Drop for InterestGuard {
 #[derive(Default)]
 struct Queue {
     jobs: FairQueue<(Job, Option<Account>)>,
+    /// Wakes the threads that wait for a job. The last one goes first, because its stack and heap
+    /// are still in the CPU's caches.
+    idle: Vec<Arc<Condvar>>,
     is_stopping: bool,
 }
 
 struct Shared {
     queue: Mutex<Queue>,
-    /// Wakes the threads when a job is queued or the pool stops.
-    work: Condvar,
     queue_max: usize,
 }
 
@@ -283,10 +284,11 @@ impl Inner {
             return Err(PoolError::Stopped);
         }
         let queued = queue.jobs.push((job, Account::current()), 1, limit);
+        let idle = if queued.is_ok() { queue.idle.pop() } else { None };
         drop(queue);
         queued.map_err(|_| PoolError::Full)?;
         match &self.tasks {
-            None => self.shared.work.notify_one(),
+            None => idle.iter().for_each(|thread| thread.notify_one()),
             Some(Tasks { handle, delay, permits }) => {
                 let (scheduled, delay, permits) =
                     (ScheduledJob(Some(self.shared.clone())), delay.clone(), permits.clone());
@@ -304,16 +306,18 @@ impl Inner {
 
 impl Shared {
     fn new(queue_max: usize) -> Arc<Self> {
-        Arc::new(Self { queue: Mutex::default(), work: Condvar::new(), queue_max })
+        Arc::new(Self { queue: Mutex::default(), queue_max })
     }
 
     fn stop(&self) {
-        self.queue.lock().is_stopping = true;
-        self.work.notify_all();
+        let mut queue = self.queue.lock();
+        queue.is_stopping = true;
+        queue.idle.drain(..).for_each(|thread| thread.notify_one());
     }
 
     fn run(&self) {
-        while let Some((job, account)) = self.next() {
+        let woken = Arc::new(Condvar::new());
+        while let Some((job, account)) = self.next(&woken) {
             match account {
                 Some(account) => account.charge_blocking(|| run_job(job)),
                 None => run_job(job),
@@ -327,7 +331,7 @@ impl Shared {
         job.map(|(job, _)| run_job(job)).is_some()
     }
 
-    fn next(&self) -> Option<(Job, Option<Account>)> {
+    fn next(&self, woken: &Arc<Condvar>) -> Option<(Job, Option<Account>)> {
         let mut queue = self.queue.lock();
         loop {
             if let Some(job) = queue.jobs.pop() {
@@ -336,7 +340,9 @@ impl Shared {
             if queue.is_stopping {
                 return None;
             }
-            self.work.wait(&mut queue);
+            // This condition variable has no spurious wake-ups, so the list has no thread twice.
+            queue.idle.push(woken.clone());
+            woken.wait(&mut queue);
         }
     }
 }

@@ -21,6 +21,8 @@ use holdfast_kv::{ReadPoint, Reader};
 use holdfast_model::{RangeEpoch, Revision, Term};
 use holdfast_runtime::stages::{self, Stage};
 use holdfast_runtime::{BoxFuture, Deadline, sleep};
+use tokio::sync::oneshot::Receiver;
+use tokio::sync::oneshot::error::TryRecvError;
 
 use crate::error::ReadError;
 use crate::replica::Replica;
@@ -144,7 +146,7 @@ impl Replica {
         let mut views = Vec::with_capacity(reads.len());
         for ((replica, request), (found, _subscription)) in reads.iter().zip(queued) {
             let view = async {
-                let found = request.deadline.limit(found?).await.ok()?.ok()?;
+                let found = confirmation(found?, request.deadline).await?;
                 replica.applied(found.index, request.deadline).await.ok()?;
                 replica.view(request, Term(found.term), None).await.ok()
             };
@@ -327,6 +329,14 @@ impl Replica {
         }
         let age = inner.leadership.estimated_age();
         StalenessBound { bound: age + inner.options.timings.clock_offset_max, clock_based: true }
+    }
+}
+
+/// Waits for a confirmation. Most have arrived with the first of their list, and need no timer.
+async fn confirmation(mut found: Receiver<ReadIndex>, deadline: Deadline) -> Option<ReadIndex> {
+    match found.try_recv() {
+        Err(TryRecvError::Empty) => deadline.limit(found).await.ok()?.ok(),
+        arrived => arrived.ok(),
     }
 }
 

@@ -6,16 +6,19 @@
 //!
 //! Pools are sized by the number of *reactors*, the threads that run replicas and connections.
 
-use std::io;
+use std::sync::Arc;
 use std::time::Duration;
+use std::{io, iter};
 
-use futures_util::TryFutureExt;
-use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use holdfast_env::lock::Mutex;
 use holdfast_kv as kv;
 use holdfast_runtime::account::{Account, RequestMemory};
 use holdfast_runtime::request::RequestId;
 use holdfast_runtime::stages::{self, Stage};
-use holdfast_runtime::{BoxFuture, CallerInterest, Deadline, Pool, PoolError, Priority, Workers};
+use holdfast_runtime::{
+    BoxFuture, CallerInterest, Deadline, Pool, PoolError, Priority, Workers, timeout,
+};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task;
 
@@ -31,8 +34,8 @@ const FORWARDED_LOOKUPS_MAX: usize = 32;
 /// Concurrent scans of one keyspace, per reactor. They mostly need CPU time, so this is one per
 /// core by default.
 const SCAN_THREADS_PER_REACTOR: usize = 2;
-/// Minimum number of scans that share a job, if a request has that many.
-const JOB_SCANS_MIN: usize = 8;
+/// Time for which the scans of one request share a thread. Waking more costs more than short scans.
+const ONE_THREAD_MAX: Duration = Duration::from_millis(2);
 /// Keyspaces that can run all their scans at the same time. A scan can take a minute and cannot be
 /// preempted, so one keyspace must not occupy all threads.
 const SCANNING_KEYSPACES: usize = 4;
@@ -165,32 +168,72 @@ impl DiskReader {
         job: impl FnOnce(&kv::Reader) -> kv::Result<T> + Send + 'static,
     ) -> BoxFuture<'_, Result<T, ApiError>> {
         let reader = reader.clone();
-        let job = move |wanted: &CallerInterest| job(&while_wanted(&reader, wanted));
+        let job = move |wanted: &CallerInterest| job(&while_wanted(reader, wanted));
         Box::pin(async move { self.run(kind, deadline, job).await?.map_err(engine_error) })
     }
 
-    /// Like [`Self::read_disk`] for many scans, which share a few jobs because each job wakes a
-    /// thread. Runs `scan` on each reader with its input, and returns the results in order.
+    /// Like [`Self::read_disk`] for many scans. Runs `scan` on each reader with its input, and
+    /// returns the results in order.
     pub(crate) async fn scan_each<I: Send + 'static, T: Send + 'static>(
         &self,
         deadline: Deadline,
-        mut scans: Vec<(kv::Reader, I)>,
+        scans: Vec<(kv::Reader, I)>,
         scan: fn(&kv::Reader, I) -> kv::Result<T>,
     ) -> impl Iterator<Item = Result<T, ApiError>> + use<I, T> {
-        let length = scans.len().div_ceil(self.scans_max).max(JOB_SCANS_MIN);
-        let mut jobs = Vec::new();
-        while !scans.is_empty() {
-            let scans: Vec<_> = scans.drain(..length.min(scans.len())).collect();
-            let count = scans.len();
-            let job = move |wanted: &CallerInterest| {
-                let scans = scans.into_iter().take_while(|_| wanted.is_wanted());
-                let scan = |(reader, input)| scan(&while_wanted(&reader, wanted), input);
-                scans.map(scan).map(|result| result.map_err(engine_error)).collect::<Vec<_>>()
-            };
-            let failed = move |error: ApiError| (0..count).map(|_| Err(error.clone())).collect();
-            jobs.push(self.run(ReadKind::Scan, deadline, job).unwrap_or_else(failed));
+        let scan = move |(reader, input): (kv::Reader, I), wanted: &CallerInterest| {
+            scan(&while_wanted(reader, wanted), input)
+        };
+        let results = self.run_each(deadline, scans, scan).await;
+        results.map(|result| result?.map_err(engine_error))
+    }
+
+    /// Runs `scan` on all `inputs`. It begins on one thread, and more join if that takes long.
+    async fn run_each<I: Send + 'static, T: Send + 'static, F>(
+        &self,
+        deadline: Deadline,
+        inputs: Vec<I>,
+        scan: F,
+    ) -> impl Iterator<Item = Result<T, ApiError>> + use<I, T, F>
+    where
+        F: Fn(I, &CallerInterest) -> T + Copy + Send + Sync + 'static,
+    {
+        let (count, waiting) = (inputs.len(), Arc::new(Mutex::new(inputs.into_iter().enumerate())));
+        let run_job = || {
+            let waiting = waiting.clone();
+            self.run(ReadKind::Scan, deadline, move |wanted: &CallerInterest| {
+                let mut results = Vec::with_capacity(waiting.lock().len());
+                let inputs = iter::from_fn(|| waiting.lock().next());
+                for (index, input) in inputs.take_while(|_| wanted.is_wanted()) {
+                    results.push((index, scan(input, wanted)));
+                }
+                results
+            })
+        };
+        let mut jobs: FuturesUnordered<_> = (count > 0).then(run_job).into_iter().collect();
+        let mut ended = match timeout(ONE_THREAD_MAX, jobs.next()).await {
+            Ok(ended) => ended,
+            Err(_) => {
+                let more = waiting.lock().len().min(self.scans_max - 1);
+                jobs.extend(iter::repeat_with(run_job).take(more));
+                jobs.next().await
+            }
+        };
+        let (mut results, mut failure) = (Vec::new(), None);
+        while let Some(job) = ended {
+            match job {
+                Ok(done) if results.is_empty() => results = done,
+                Ok(done) => results.extend(done),
+                Err(error) => failure = failure.or(Some(error)),
+            }
+            // The other jobs may wait for a thread for long, and would find nothing to do.
+            ended = if results.len() < count { jobs.next().await } else { None };
         }
-        join_all(jobs).await.into_iter().flatten()
+        results.sort_unstable_by_key(|(index, _)| *index);
+        let mut results = results.into_iter().peekable();
+        (0..count).map(move |index| match results.next_if(|(done, _)| *done == index) {
+            Some((_, result)) => Ok(result),
+            None => Err(failure.clone().expect("only a failed job leaves a scan without a result")),
+        })
     }
 
     async fn run<T: Send + 'static>(
@@ -221,7 +264,7 @@ impl DiskReader {
 }
 
 /// Returns `reader` for a read that stops when its caller no longer waits.
-fn while_wanted(reader: &kv::Reader, wanted: &CallerInterest) -> kv::Reader {
+fn while_wanted(reader: kv::Reader, wanted: &CallerInterest) -> kv::Reader {
     let wanted = wanted.clone();
     reader.while_wanted(move || wanted.is_wanted())
 }
@@ -270,6 +313,47 @@ mod tests {
         for permits in stream().await.unwrap().iter().chain(&stalled) {
             assert_eq!(permits.len(), FORWARDED_LOOKUPS_MAX);
         }
+    }
+
+    fn minute() -> Deadline {
+        Deadline::after(Duration::from_secs(60))
+    }
+
+    #[tokio::test]
+    async fn long_scans_spread_over_threads_and_a_panic_fails_only_those_of_its_thread() {
+        let disk = DiskReader::start(&Workers::Threads, 1).unwrap();
+        let together = Arc::new(Barrier::new(THREADS_MIN));
+        let inputs = (0..THREADS_MIN).map(|number| (number, together.clone())).collect();
+        let scan = |(number, together): (usize, Arc<Barrier>), _: &CallerInterest| {
+            together.wait();
+            assert_ne!(number, 1, "a seeded panic");
+            number
+        };
+        let results: Vec<_> = disk.run_each(minute(), inputs, scan).await.collect();
+        assert!(matches!(results[..], [Ok(0), Err(ApiError::Defect(_)), Ok(2), Ok(3)]));
+    }
+
+    #[tokio::test]
+    async fn finished_scans_do_not_wait_for_threads_that_never_joined() {
+        let disk = DiskReader::start(&Workers::Threads, 1).unwrap();
+        let mut long_scans = Vec::new();
+        for _ in 1..THREADS_MIN {
+            long_scans.push(disk.acquire_permit(ReadKind::Scan).await);
+        }
+        let (resume, resumed) = std::sync::mpsc::channel::<()>();
+        let scan = |resumed: Option<std::sync::mpsc::Receiver<()>>, _: &CallerInterest| {
+            resumed.is_some_and(|resumed| resumed.recv().is_ok())
+        };
+        let inputs = vec![Some(resumed), None, None];
+        let mut list = Box::pin(disk.run_each(Deadline::after(Duration::MAX), inputs, scan));
+        assert!((&mut list).now_or_never().is_none());
+        // This one gets the permit of the list's first job, and keeps it.
+        let mut long_scan = Box::pin(disk.acquire_permit(ReadKind::Scan));
+        assert!((&mut long_scan).now_or_never().is_none());
+        assert!(timeout(10 * ONE_THREAD_MAX, &mut list).await.is_err());
+        resume.send(()).unwrap();
+        let results: Vec<_> = minute().limit(list).await.unwrap().collect();
+        assert_eq!(results, [Ok(true), Ok(false), Ok(false)]);
     }
 
     #[test]

@@ -240,8 +240,8 @@ impl Reader {
     /// Returns the same view for a read that ends with [`Error::Canceled`] soon after `is_wanted`
     /// returns false. It is called between keys and must be cheap.
     #[must_use]
-    pub fn while_wanted(&self, is_wanted: impl Fn() -> bool + Send + Sync + 'static) -> Self {
-        Self { is_wanted: Some(Arc::new(is_wanted)), ..self.clone() }
+    pub fn while_wanted(self, is_wanted: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        Self { is_wanted: Some(Arc::new(is_wanted)), ..self }
     }
 
     /// Ends a read that has examined `keys` keys so far, if its caller no longer waits.

@@ -174,11 +174,15 @@ impl Leadership {
     /// is from, and the time as it has advanced since, milliseconds. `None` if it has received
     /// none.
     pub(crate) fn known(&self) -> Option<(Term, u64)> {
-        let term = self.info().term;
+        self.known_with(self.info().term)
+    }
+
+    /// Does the same, and reports `own_term` if this replica leads.
+    fn known_with(&self, own_term: Term) -> Option<(Term, u64)> {
         let now = self.clock.monotonic();
         let times = self.times.lock();
         match &times.running {
-            Some(time) => Some((term, time.at_ms(now))),
+            Some(time) => Some((own_term, time.at_ms(now))),
             None => times.received.map(|received| received.at_ms(now)),
         }
     }
@@ -206,7 +210,7 @@ impl Leadership {
     /// clock while it leads, otherwise the time received last plus the time since. Never
     /// before the clock it has applied.
     pub(crate) fn now_ms(&self) -> u64 {
-        let known = self.known().map_or(0, |(_, now_ms)| now_ms);
+        let known = self.known_with(Term::default()).map_or(0, |(_, now_ms)| now_ms);
         known.max(self.applied_ms())
     }
 

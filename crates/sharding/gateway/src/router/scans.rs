@@ -89,11 +89,13 @@ impl Router {
             results
         };
         let (lists, alone) = self.form_lists(call, keyspace, scans);
-        let (listed, mut results) = futures_util::join!(
+        let (listed, mut results): (Vec<Vec<_>>, _) = futures_util::join!(
             fan_out(lists.into_iter().map(read_together).collect()),
             fan_out(alone.into_iter().map(read_alone).collect()),
         );
-        results.extend(listed.into_iter().flatten());
+        for list in listed {
+            if results.is_empty() { results = list } else { results.extend(list) }
+        }
         results.sort_unstable_by_key(|(index, _)| *index);
         results.into_iter().map(|(_, response)| response).collect()
     }
@@ -107,7 +109,8 @@ impl Router {
     ) -> (Vec<(NodeId, List)>, Vec<usize>) {
         let (mut open, mut lists, mut alone) = (BTreeMap::new(), Vec::new(), Vec::new());
         for (index, scan) in scans.iter().enumerate() {
-            let Some((target, destination)) = self.route_listed(call, keyspace, scan) else {
+            let routed = (scans.len() > 1).then(|| self.route_listed(call, keyspace, scan));
+            let Some((target, destination)) = routed.flatten() else {
                 alone.push(index);
                 continue;
             };
