@@ -45,7 +45,8 @@ struct Admitted {
 }
 
 impl Executor {
-    /// Serves `scans`, and returns their results in order. The caller applies the rate limit.
+    /// Serves `scans`, and returns their results in order. It serves none if their keyspace has a
+    /// rate limit, for which each range waits by itself.
     pub(crate) async fn scan_all(
         &self,
         who: &Identity,
@@ -104,7 +105,7 @@ impl Executor {
         deadline: Deadline,
     ) -> Result<Admitted, ApiError> {
         let (range, reader) = (replica.options().range, replica.reader());
-        let Some(view) = view else {
+        let Some(view) = view.filter(|_| self.rates.budget(range, who).is_none()) else {
             return Err(ApiError::NotReady(format!("range {} must be read alone", range.0)));
         };
         let confirmed = self.check_confirmed(replica, spec, query, view)?;

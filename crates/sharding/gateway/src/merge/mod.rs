@@ -498,7 +498,8 @@ impl MergingScan {
     }
 
     /// Reads the next chunk of every [wanted](Self::wanted) range, concurrently. Returns whether
-    /// any was read. They wait for the keyspace's rate limit, unless they `passed_rate_limit`.
+    /// any was read. If so, reads that the keyspace's rate limit rejected are left to the next
+    /// attempt, unless they belong to a page that `passed_rate_limit`.
     async fn refill(
         &mut self,
         call: &CallContext,
@@ -547,12 +548,13 @@ impl MergingScan {
         });
         let reads: Vec<_> = reads.collect();
         let now = || timer.map(RequestTimer::now).unwrap_or_default();
-        let responses = router.scan_ranges(call, &self.keyspace, reads, &now).await?;
+        let responses = router.scan_ranges(call, &self.keyspace, &reads, &now).await;
         let has_read = responses.iter().any(|(served, _)| served.is_ok());
         // From the last one, because a division moves the cursors behind it.
         for ((index, ..), (served, at)) in wanted.into_iter().zip(responses).rev() {
             match served {
                 Ok(served) => self.accept(index, served, at)?,
+                Err(error) if has_read && !passed_rate_limit && error.retry_after().is_some() => {}
                 Err(error) => self.divide(router.topology(), index, error)?,
             }
         }

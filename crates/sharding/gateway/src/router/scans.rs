@@ -4,9 +4,6 @@
 //! that fails in its list is repeated *alone*, with the retries of any other read, unless its
 //! deadline has passed or the node is overloaded. So a list needs no retries of its own after a
 //! split or an election.
-//!
-//! Under a rate limit, the reads wait together on this node, which also pays for their lists. If
-//! each range decided, the node with the smallest debt would admit the scan for all the others.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -26,7 +23,6 @@ use crate::auth::Identity;
 use crate::limits::at_most;
 use crate::local::LocalScan;
 use crate::query::{Query, ReadResponse, ReadSpec};
-use crate::rates::Budget;
 use crate::topology::{Locator, RangeSpan, Target};
 use crate::types::{ApiError, CallContext, ReadLevel};
 
@@ -59,40 +55,11 @@ struct List {
 
 impl Router {
     /// Returns the results of `scans` in order, each with the time that `now` gave at its arrival.
-    ///
-    /// # Errors
-    /// [`ApiError::Overloaded`] if the keyspace's rate limit rejects them.
     pub(crate) async fn scan_ranges(
         &self,
         call: &CallContext,
         keyspace: &str,
-        mut scans: Vec<RangeScan>,
-        now: &(dyn Fn() -> Duration + Sync),
-    ) -> Result<Vec<TimedResponse>, ApiError> {
-        let [first, _, ..] = &scans[..] else {
-            let alone = (Vec::new(), (0..scans.len()).collect());
-            return Ok(self.read_divided(call, keyspace, &scans, alone, None, now).await);
-        };
-        let budget = self.rates().budget(first.range_span.range, &call.identity);
-        let mut _admitted = None;
-        if let Some(budget) = &budget {
-            let admit = self.rates().admit_scans(budget, &first.spec, scans.len(), call.deadline);
-            _admitted = admit.await?;
-            scans.iter_mut().for_each(|scan| scan.spec.passed_rate_limit = true);
-        }
-        // A read that is sent alone is charged again by the node that serves it.
-        let divided = self.form_lists(call, keyspace, &scans, if budget.is_some() { 1 } else { 2 });
-        Ok(self.read_divided(call, keyspace, &scans, divided, budget.as_deref(), now).await)
-    }
-
-    /// Reads the `lists`, which are charged to `budget`, and the other reads `alone`.
-    async fn read_divided(
-        &self,
-        call: &CallContext,
-        keyspace: &str,
         scans: &[RangeScan],
-        (lists, alone): (Vec<(NodeId, List)>, Vec<usize>),
-        budget: Option<&Budget>,
         now: &(dyn Fn() -> Duration + Sync),
     ) -> Vec<TimedResponse> {
         let read_alone = |index: usize| async move {
@@ -102,11 +69,8 @@ impl Router {
         };
         let read_together = |(node, list): (NodeId, List)| async move {
             let List { reads, replicas, .. } = list;
-            let responses = self.read_list(call, node, scans, &reads, replicas).await;
-            if let Some(budget) = budget {
-                self.rates().charge_scans(budget, responses.iter().flatten());
-            }
-            let mut responses = responses.into_iter();
+            let mut responses =
+                self.read_list(call, node, scans, &reads, replicas).await.into_iter();
             let (at, mut results, mut failed) =
                 (now(), Vec::with_capacity(reads.len()), Vec::new());
             for (index, target) in reads {
@@ -124,6 +88,7 @@ impl Router {
             results.extend(fan_out(failed).await);
             results
         };
+        let (lists, alone) = self.form_lists(call, keyspace, scans);
         let (listed, mut results): (Vec<Vec<_>>, _) = futures_util::join!(
             fan_out(lists.into_iter().map(read_together).collect()),
             fan_out(alone.into_iter().map(read_alone).collect()),
@@ -135,17 +100,17 @@ impl Router {
         results.into_iter().map(|(_, response)| response).collect()
     }
 
-    /// Divides `scans` into lists of at least `length_min`, and the positions of those to read alone.
+    /// Divides `scans` into lists of at least two, and the positions of those to read alone.
     fn form_lists(
         &self,
         call: &CallContext,
         keyspace: &str,
         scans: &[RangeScan],
-        length_min: usize,
     ) -> (Vec<(NodeId, List)>, Vec<usize>) {
         let (mut open, mut lists, mut alone) = (BTreeMap::new(), Vec::new(), Vec::new());
         for (index, scan) in scans.iter().enumerate() {
-            let Some((target, destination)) = self.route_listed(call, keyspace, scan) else {
+            let routed = (scans.len() > 1).then(|| self.route_listed(call, keyspace, scan));
+            let Some((target, destination)) = routed.flatten() else {
                 alone.push(index);
                 continue;
             };
@@ -163,7 +128,7 @@ impl Router {
             list.bytes += bytes;
         }
         lists.extend(open);
-        let short = lists.extract_if(.., |(_, list)| list.reads.len() < length_min);
+        let short = lists.extract_if(.., |(_, list)| list.reads.len() < 2);
         alone.extend(short.flat_map(|(_, list)| list.reads).map(|(index, _)| index));
         (lists, alone)
     }
@@ -181,7 +146,8 @@ impl Router {
         let destination = self.route_read(call, &target, None, at_leader).ok()?;
         let is_accepted = matches!(destination, Destination::Local(_))
             || self.topology.local.common_version() >= SCAN_LISTS_VERSION;
-        is_accepted.then_some((target, destination))
+        let has_rate_limit = self.rates().budget(target.range, &call.identity).is_some();
+        (is_accepted && !has_rate_limit).then_some((target, destination))
     }
 
     /// Returns the results of a list in order; none if `node` has not served it.
