@@ -41,7 +41,7 @@ impl From<WriteStall> for ProposeError {
 
 /// Whether commands that add data are accepted. While they are, the state is sampled once per Raft
 /// log entry and not for each command, because sampling takes the journal's lock, which all ranges
-/// (shards) share.
+/// (shards) share. Only commands with a long delay sample it themselves.
 pub(crate) struct Backpressure {
     sample: Box<Sample>,
     refused: AtomicBool,
