@@ -92,6 +92,8 @@ pub(crate) struct ReadSpec {
     /// Whether this belongs to a request that has passed the keyspace's rate limit. It is charged,
     /// but not rejected: the request would have to restart, and would cost as much each time.
     pub passed_rate_limit: bool,
+    /// Whether the node that has received the request applies the rate limit, and no other does.
+    pub is_charged: bool,
     /// Whether this is one of the reads of a request to several ranges. It waits only for the
     /// claims that exist when it begins.
     pub is_multi_range: bool,

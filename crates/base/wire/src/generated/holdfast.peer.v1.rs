@@ -1674,6 +1674,9 @@ pub struct ForwardRead {
     /// Part of a read of several ranges, which waits only for the claims that it finds first.
     #[prost(bool, tag = "31")]
     pub one_of_many: bool,
+    /// The sender has charged it to the keyspace's rate, so the receiver does not.
+    #[prost(bool, tag = "32")]
+    pub charged: bool,
     #[prost(
         oneof = "forward_read::Query",
         tags = "10, 11, 12, 13, 15, 16, 17, 18, 19, 20, 22, 23, 30"

@@ -70,3 +70,26 @@ fn follower_read_keeps_its_maximum_staleness_while_it_waits_for_the_rate() {
         Ok(())
     });
 }
+
+#[test]
+fn scans_of_many_ranges_succeed_at_the_rate() {
+    const RANGES: u32 = 16;
+    play(Options { nodes: 5, ..light() }, |stage| {
+        create_side(stage, RANGES, |admin| {
+            admin.limits(KeyspaceLimits { operations_per_second: 4, ..<_>::default() })
+        })?;
+        stage.wait(2 * SECOND)?;
+        let scans = stage.ask(async |client: Client| {
+            let client = client.keyspace(SIDE).with_deadline(SECOND).unwrap();
+            let (end, mut scans) = (Deadline::after(20 * SECOND), Vec::new());
+            while !end.has_passed() {
+                scans.push(client.scan("").collect().await.map(drop).map_err(|it| it.to_string()));
+                sleep(SECOND / 4).await;
+            }
+            scans
+        })?;
+        // Each of the five nodes serves its first scan whole.
+        assert!((3..=10).contains(&scans.iter().flatten().count()), "{scans:?}");
+        Ok(())
+    });
+}

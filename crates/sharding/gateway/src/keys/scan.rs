@@ -126,7 +126,7 @@ impl KvService {
     }
 
     pub(super) fn scan_context(&self) -> ScanContext<'_> {
-        ScanContext { router: &self.router, timer: Some(&self.timer) }
+        ScanContext { router: &self.router, timer: Some(&self.timer), applies_rate_limit: true }
     }
 }
 
@@ -364,7 +364,9 @@ mod tests {
 
     use super::*;
     use crate::merge::CHUNK_BYTES_MIN;
-    use crate::testing::{Elsewhere, call, gateway_beside, with_common_version, with_response};
+    use crate::testing::{
+        Elsewhere, call, gateway_beside, limit_operations, with_common_version, with_response,
+    };
 
     /// Returns 30 common prefixes with 20 keys each.
     fn stored(value: &Bytes) -> BTreeMap<Bytes, Bytes> {
@@ -467,16 +469,27 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_page_is_admitted_as_a_whole() {
         let entries = stored(&Bytes::from(vec![0; 30_000]));
-        let elsewhere = Elsewhere { entries, admits: Some(1), ..Elsewhere::default() };
-        let elsewhere = Arc::new(elsewhere);
+        let elsewhere = Arc::new(Elsewhere { entries, admits: Some(0), ..Elsewhere::default() });
         let gateway = with_common_version(&gateway_beside(elsewhere.clone(), 2), 7);
+        limit_operations(&gateway, 2);
         let mut pages = gateway.scan(&call(), Scan::default());
-        // One of the ranges is refused at first, and the page takes more than a part of each.
+        // The page takes more than a part of each range.
         let page = pages.next().await.unwrap().unwrap();
         assert!(page.entries.len() > 130, "{} entries", page.entries.len());
-        assert!(elsewhere.reads.load(Relaxed) > 3);
+        assert!(elsewhere.reads.load(Relaxed) > 2);
         let rest: Vec<_> = pages.collect().await;
         assert!(rest.len() < 3 && rest.last().unwrap().is_err(), "{} pages", rest.len());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn node_without_replicas_applies_the_rate_to_its_scans() {
+        let elsewhere = Arc::new(Elsewhere::default());
+        let gateway = with_common_version(&gateway_beside(elsewhere.clone(), 64), 7);
+        limit_operations(&gateway, 10);
+        gateway.scan(&call(), Scan::default()).next().await.unwrap().unwrap();
+        let refused = gateway.scan(&call(), Scan::default()).next().await.unwrap().unwrap_err();
+        assert_eq!(refused.retry_after(), Some(Duration::from_millis(6_300)), "{refused}");
+        assert_eq!(elsewhere.requests.load(Relaxed), 1);
     }
 
     #[tokio::test(start_paused = true)]

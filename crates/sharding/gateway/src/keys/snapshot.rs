@@ -64,7 +64,7 @@ impl KvService {
             // Cursors that are pinned in advance need no second round.
             let is_fixed = merge.cursors.iter().all(|cursor| cursor.pinned.is_some());
             let page = async {
-                // The replicas check permissions and rates here, before the scan can delay writers.
+                // Permissions and rates are checked here, before the scan can delay writers.
                 merge.pin(call, self.scan_context(), attempts > 0).await?;
                 match is_fixed || self.is_one_moment(call, request, interval, merge).await? {
                     true => merge.fill(call, self.scan_context(), true).await.map(Some),

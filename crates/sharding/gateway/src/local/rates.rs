@@ -16,6 +16,8 @@
 //!   to have only read, such as a delete whose condition failed, is subject to the limit after all.
 //! * A transaction across ranges waits once, at its coordinator, before it locks any key. Its
 //!   *shares*, the commands for single ranges, do not wait.
+//! * A scan of several ranges waits at the node that has received it, which is also charged for all
+//!   its reads. A debt on another node would not delay the next scan.
 //! * If no keyspace has a rate, an operation costs a comparison of two numbers.
 
 use std::sync::Arc;
@@ -39,7 +41,7 @@ use crate::charges::{
 use crate::disk::ReadKind;
 use crate::forward::ForwardSender;
 use crate::parts::GatewayParts;
-use crate::query::{ItemResult, Query, QueryResult, ReadSpec};
+use crate::query::{ItemResult, Query, QueryResult, ReadResponse, ReadSpec};
 use crate::rates::{Admitted, Budget, OperationKind, RateEnvironment, RateExceeded, RateLimits};
 use crate::topology::Topology;
 use crate::types::{ApiError, ApiResponse, Observer};
@@ -218,6 +220,36 @@ impl RateLimiter {
                 self.observer.served(budget.keyspace(), operations_of(query), bytes);
             }
         }
+    }
+
+    /// Like [`RateLimiter::admit_query`], for the reads of a scan in `count` ranges.
+    ///
+    /// # Errors
+    /// [`ApiError::Overloaded`].
+    pub(crate) async fn admit_scans(
+        &self,
+        budget: &Arc<Budget>,
+        count: usize,
+        passed_rate_limit: bool,
+        deadline: Deadline,
+    ) -> Result<Option<Admitted>, ApiError> {
+        let amounts = [count as u64, 0];
+        if passed_rate_limit {
+            budget.charge(amounts);
+            return Ok(None);
+        }
+        self.admit(budget, OperationKind::Scan, amounts, deadline).await.map(Some)
+    }
+
+    /// Charges for the `responses` to such reads.
+    pub(crate) fn charge_scans<'a>(
+        &self,
+        budget: &Budget,
+        responses: impl Iterator<Item = &'a ReadResponse> + Clone,
+    ) {
+        let bytes = responses.clone().map(|response| bytes_of(&response.reply) as u64).sum();
+        budget.charge_response(OperationKind::Scan, bytes);
+        self.observer.served(budget.keyspace(), responses.count() as u64, bytes);
     }
 
     /// Waits until a page of history that a client reads is admitted.

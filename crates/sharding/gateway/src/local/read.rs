@@ -151,7 +151,7 @@ impl Executor {
             return self.serve_after_claims(replica, spec, query, deadline).await;
         }
         let (range, reader) = (replica.options().range, replica.reader());
-        let budget = self.rates.budget(range, who);
+        let budget = self.rates.budget(range, who).filter(|_| !spec.is_charged);
         for _ in 0..AUTHORIZATIONS_MAX {
             let auth = reader.auth().map_err(engine_error)?;
             self.authorizer.allow_query(range, reader, &auth, who, query, deadline).await?;

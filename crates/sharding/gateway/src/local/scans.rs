@@ -45,8 +45,8 @@ struct Admitted {
 }
 
 impl Executor {
-    /// Serves `scans`, and returns their results in order. It serves none if their keyspace has a
-    /// rate limit, for which each range waits by itself.
+    /// Serves `scans`, and returns their results in order. It serves none that this node would have
+    /// to charge to a rate limit.
     pub(crate) async fn scan_all(
         &self,
         who: &Identity,
@@ -105,7 +105,8 @@ impl Executor {
         deadline: Deadline,
     ) -> Result<Admitted, ApiError> {
         let (range, reader) = (replica.options().range, replica.reader());
-        let Some(view) = view.filter(|_| self.rates.budget(range, who).is_none()) else {
+        let is_free = spec.is_charged || self.rates.budget(range, who).is_none();
+        let Some(view) = view.filter(|_| is_free) else {
             return Err(ApiError::NotReady(format!("range {} must be read alone", range.0)));
         };
         let confirmed = self.check_confirmed(replica, spec, query, view)?;

@@ -37,6 +37,7 @@ use holdfast_model::{KeysDigest, KeyspaceId, RangeId, Span, millis, position};
 use holdfast_runtime::Deadline;
 
 use crate::query::{Page, Query, QueryResult, ReadResponse, ReadSpec, ScanQuery, query_limit};
+use crate::rates::Budget;
 use crate::router::{RangeScan, Router};
 use crate::timing::RequestTimer;
 use crate::token::{Kind, SpanPosition, Token};
@@ -89,7 +90,7 @@ pub(crate) async fn read_interval(
     let mut merge = merge_at(router, call, keyspace, points, &interval, scan).await?;
     let (mut entries, mut bytes) = (Vec::new(), 0);
     while !merge.is_finished() {
-        for entry in merge.fill(call, ScanContext { router, timer: None }, true).await?.entries {
+        for entry in merge.fill(call, ScanContext::of_transaction(router), true).await?.entries {
             bytes += entry.weight();
             if entries.len() == limit || bytes > bytes_max {
                 return Ok((entries, true));
@@ -114,7 +115,7 @@ pub(crate) async fn digest_interval(
     let mut merge = merge_at(router, call, keyspace, points, &interval, scan).await?;
     let mut digest = KeysDigest::default();
     while !merge.is_finished() {
-        let page = merge.fill(call, ScanContext { router, timer: None }, true).await?;
+        let page = merge.fill(call, ScanContext::of_transaction(router), true).await?;
         digest = digest + page.entries.iter().map(|it| KeysDigest::of(&it.key, it.revision)).sum();
     }
     Ok(digest)
@@ -146,6 +147,14 @@ pub(crate) struct ScanContext<'a> {
     pub router: &'a Router,
     /// Needed only for [`Cursor::now_ms`].
     pub timer: Option<&'a RequestTimer>,
+    /// Whether this node applies the rate limit. A transaction waits for that of its home range.
+    pub applies_rate_limit: bool,
+}
+
+impl<'a> ScanContext<'a> {
+    fn of_transaction(router: &'a Router) -> Self {
+        Self { router, timer: None, applies_rate_limit: false }
+    }
 }
 
 /// One range of a scan.
@@ -497,19 +506,42 @@ impl MergingScan {
         self.cursors.iter().enumerate().filter_map(wanted).collect()
     }
 
-    /// Reads the next chunk of every [wanted](Self::wanted) range, concurrently. Returns whether
-    /// any was read. If so, reads that the keyspace's rate limit rejected are left to the next
-    /// attempt, unless they belong to a page that `passed_rate_limit`.
+    /// Reads the next chunk of every [wanted](Self::wanted) range, and returns whether any was
+    /// read. The reads wait for the keyspace's rate limit, unless they `passed_rate_limit`.
     async fn refill(
         &mut self,
         call: &CallContext,
         context: ScanContext<'_>,
         passed_rate_limit: bool,
     ) -> Result<bool, ApiError> {
-        let ScanContext { router, timer } = context;
+        let (wanted, rates) = (self.wanted(), context.router.rates());
+        let budget = match &self.cursors[..] {
+            [first, _, ..] if context.applies_rate_limit && !wanted.is_empty() => {
+                rates.budget(first.range_span.range, &call.identity)
+            }
+            _ => None,
+        };
+        let mut _admitted = None;
+        if let Some(budget) = &budget {
+            let admit = rates.admit_scans(budget, wanted.len(), passed_rate_limit, call.deadline);
+            _admitted = Box::pin(admit).await?;
+        }
+        let passed_rate_limit = passed_rate_limit || budget.is_some();
+        self.read_chunks(call, context, wanted, passed_rate_limit, budget.as_deref()).await
+    }
+
+    /// Reads the `wanted` chunks concurrently, and charges them to `budget`. If any was read, those
+    /// that an overload rejected are left to the next attempt, unless they `passed_rate_limit`.
+    async fn read_chunks(
+        &mut self,
+        call: &CallContext,
+        ScanContext { router, timer, .. }: ScanContext<'_>,
+        wanted: Vec<(usize, usize, usize)>,
+        passed_rate_limit: bool,
+        budget: Option<&Budget>,
+    ) -> Result<bool, ApiError> {
         let count = self.cursors.len().max(1);
         let mut level = None;
-        let wanted = self.wanted();
         let reads = wanted.iter().map(|&(index, limit, bytes_max)| {
             let cursor = &self.cursors[index];
             let rest = cursor.rest.clone().unwrap_or_default();
@@ -544,12 +576,17 @@ impl MergingScan {
                     ..ReadSpec::default()
                 },
             };
+            let spec = ReadSpec { is_charged: budget.is_some(), ..spec };
             RangeScan { range_span: cursor.range_span, spec, query }
         });
         let reads: Vec<_> = reads.collect();
         let now = || timer.map(RequestTimer::now).unwrap_or_default();
         let responses = router.scan_ranges(call, &self.keyspace, &reads, &now).await;
-        let has_read = responses.iter().any(|(served, _)| served.is_ok());
+        let mut served = responses.iter().filter_map(|(served, _)| served.as_ref().ok());
+        if let Some(budget) = budget {
+            router.rates().charge_scans(budget, served.clone());
+        }
+        let has_read = served.next().is_some();
         // From the last one, because a division moves the cursors behind it.
         for ((index, ..), (served, at)) in wanted.into_iter().zip(responses).rev() {
             match served {

@@ -72,6 +72,7 @@ pub(super) fn read_message(spec: &ReadSpec, query: &Query) -> peer::ForwardRead 
         at_clock_ms: at.clock_ms,
         lease_keys: matches!(query, Query::Lease { keys: true, .. }),
         admitted: spec.passed_rate_limit,
+        charged: spec.is_charged,
         one_of_many: spec.is_multi_range,
         epoch: spec.epoch.0,
         query: Some(peer_query),
@@ -91,6 +92,7 @@ pub(super) fn read_from(message: peer::ForwardRead) -> Result<(ReadSpec, Query),
         min: point(message.min_revision, message.min_clock_ms),
         at: point(message.at_revision, message.at_clock_ms),
         passed_rate_limit: message.admitted,
+        is_charged: message.charged,
         is_multi_range: message.one_of_many,
         epoch: RangeEpoch(message.epoch),
         ..ReadSpec::default()
@@ -333,6 +335,7 @@ mod tests {
             min: Some(HistoryPoint { revision: Revision(4), clock_ms: 9 }),
             at: Some(HistoryPoint { revision: Revision(3), clock_ms: 0 }),
             passed_rate_limit: true,
+            is_charged: true,
             is_multi_range: true,
             epoch: RangeEpoch(3),
             ..ReadSpec::default()

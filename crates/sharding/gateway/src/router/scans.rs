@@ -146,8 +146,9 @@ impl Router {
         let destination = self.route_read(call, &target, None, at_leader).ok()?;
         let is_accepted = matches!(destination, Destination::Local(_))
             || self.topology.local.common_version() >= SCAN_LISTS_VERSION;
-        let has_rate_limit = self.rates().budget(target.range, &call.identity).is_some();
-        (is_accepted && !has_rate_limit).then_some((target, destination))
+        let is_free =
+            scan.spec.is_charged || self.rates().budget(target.range, &call.identity).is_none();
+        (is_accepted && is_free).then_some((target, destination))
     }
 
     /// Returns the results of a list in order; none if `node` has not served it.

@@ -311,6 +311,14 @@ pub(crate) fn gateway_beside(other: Arc<dyn ForwardSender>, ranges: u32) -> Gate
     gateway
 }
 
+/// Gives the keyspace `default` a rate limit.
+pub(crate) fn limit_operations(gateway: &Gateway, per_second: u64) {
+    let mut map = ClusterMap::clone(&gateway.shared.parts.map.load());
+    map.revision.0 += 1;
+    map.keyspaces.get_mut("default").unwrap().limits.operations_per_second = per_second;
+    gateway.shared.parts.map.publish(map);
+}
+
 /// A gateway that finds the keyspace `hidden`, which is of etcd's kind, at the `other` node.
 pub(crate) fn gateway_hiding(other: Arc<dyn ForwardSender>) -> Gateway {
     gateway_beside_etcd("hidden", other)

@@ -204,6 +204,7 @@ impl Topology {
             epoch,
             size_budget,
             passed_rate_limit,
+            is_charged: false,
             is_multi_range: false,
         }
     }
