@@ -69,7 +69,7 @@ func findRates(s *session) {
 				rates[i] = append(rates[i], c.highestRate(requests[i]))
 			}
 		}
-		s.compare(name+" at a p99 of 10 ms", "1/s", rates[0], "etcd", rates[1], limit{})
+		s.compare(name+" at a p99 of 10 ms", "/s", rates[0], "etcd", rates[1], limit{})
 	}
 	report("Puts", puts)
 	report("Gets", gets)

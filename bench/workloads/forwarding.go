@@ -56,3 +56,15 @@ func (c *cluster) placement(keyspace string) (leader, outsider string) {
 	c.require(leader != "" && outsider != "", "the range has no leader, or a replica on every node")
 	return leader, outsider
 }
+
+// getAtFollower compares the linearizable gets of one client at a follower with etcd's.
+func getAtFollower(s *session) {
+	var contenders []contender
+	for _, c := range s.startBoth(3) {
+		client := s.etcdClient(c.endpoints[(c.leaderIndex()+1)%len(c.endpoints)])
+		s.etcdFill(client, forwardedKeys)
+		contenders = append(contenders, c.loops(1, s.etcdGet(client, forwardedKeys)))
+	}
+	all := s.alternate(contenders...)
+	s.compare("Lone get at a follower", "µs", all[0].cpu(), "etcd", all[1].cpu(), limit{})
+}

@@ -52,6 +52,8 @@ var applicationWorkloads = []workload{
 	{"forwarding", forwardRequests, sessionLimit},
 	{"distance", distantNodes, sessionLimit},
 	{"rates", findRates, sessionLimit},
+	{"follower", getAtFollower, sessionLimit},
+	{"ranges", putOnRanges, sessionLimit},
 	{"idle", idleNodes, sessionLimit},
 	{"backup", putDuringBackup, sessionLimit},
 	{"capacity", scaleOut, sessionLimit},
