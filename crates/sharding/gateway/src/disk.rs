@@ -340,7 +340,7 @@ mod tests {
         for _ in 1..THREADS_MIN {
             long_scans.push(disk.acquire_permit(ReadKind::Scan).await);
         }
-        let (resume, resumed) = std::sync::mpsc::channel::<()>();
+        let (resume, resumed) = std::sync::mpsc::sync_channel::<()>(1);
         let scan = |resumed: Option<std::sync::mpsc::Receiver<()>>, _: &CallerInterest| {
             resumed.is_some_and(|resumed| resumed.recv().is_ok())
         };
