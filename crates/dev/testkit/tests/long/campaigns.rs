@@ -15,10 +15,7 @@ const SCHEDULES: u64 = 60;
 test_seeds! {
     random_runs_keep_every_promise, run_random:
     seed_1 seed_2 seed_3 seed_4 seed_5 seed_6 seed_7 seed_8 seed_9 seed_10 seed_11 seed_12 seed_13
-    seed_14 seed_15 seed_16 seed_17 seed_18 seed_19 seed_20 seed_21 seed_22 seed_23 seed_24 seed_25
-    seed_26 seed_27 seed_28 seed_29 seed_30 seed_31 seed_32 seed_33 seed_34 seed_35 seed_36 seed_37
-    seed_38 seed_39 seed_40 seed_41 seed_42 seed_43 seed_44 seed_45 seed_46 seed_47 seed_48 seed_49
-    seed_50 seed_51 seed_52 seed_53 seed_54 seed_55 seed_56 seed_57 seed_58 seed_59 seed_60
+    seed_14 seed_15 seed_16 seed_17 seed_18 seed_19 seed_20
 }
 
 /// `make campaign` runs more seeds.
@@ -169,4 +166,16 @@ test_seeds! {
 
 fn replay(seed: u64, options: fn(u64) -> Options, storm_s: u64) {
     assert_good(&run_with(seed, Options { storm: Duration::from_secs(storm_s), ..options(seed) }));
+}
+
+mod extended {
+    use super::*;
+
+    test_seeds! {
+        random_runs_keep_every_promise, run_random:
+        seed_21 seed_22 seed_23 seed_24 seed_25 seed_26 seed_27 seed_28 seed_29 seed_30 seed_31
+        seed_32 seed_33 seed_34 seed_35 seed_36 seed_37 seed_38 seed_39 seed_40 seed_41 seed_42
+        seed_43 seed_44 seed_45 seed_46 seed_47 seed_48 seed_49 seed_50 seed_51 seed_52 seed_53
+        seed_54 seed_55 seed_56 seed_57 seed_58 seed_59 seed_60
+    }
 }
