@@ -25,9 +25,11 @@ func putOnRanges(s *session) {
 				before := c.scrape()
 				measured := puts(d)
 				after, count := c.scrape(), float64(measured.operations)
-				perPut := func(metric string) float64 { return (sumOf(after, metric) - sumOf(before, metric)) / count }
-				entries[index] = append(entries[index], perPut("holdfast_range_applied_index")/rangesNodes)
-				syncs[index] = append(syncs[index], perPut("holdfast_journal_syncs_total"))
+				putsPer := func(metric string) float64 {
+					return count * rangesNodes / (sumOf(after, metric) - sumOf(before, metric))
+				}
+				entries[index] = append(entries[index], putsPer("holdfast_range_applied_index"))
+				syncs[index] = append(syncs[index], putsPer("holdfast_journal_syncs_total"))
 				return measured
 			})
 		}
@@ -37,8 +39,8 @@ func putOnRanges(s *session) {
 		s.report(names[i], "µs", measured.cpu(), limit{})
 		s.report(names[i]+": rate", "/s", measured.rate(), limit{})
 		// The first round has only warmed up.
-		s.report(names[i]+": entries", "", entries[i][1:], limit{})
-		s.report(names[i]+": syncs", "", syncs[i][1:], limit{})
+		s.report(names[i]+": per entry", "", entries[i][1:], limit{})
+		s.report(names[i]+": per sync", "", syncs[i][1:], limit{})
 	}
 }
 
