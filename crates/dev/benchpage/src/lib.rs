@@ -1,5 +1,5 @@
-//! The figures and charts of `docs/benchmarks.md` and `docs/how-to/plan-capacity.md`, generated
-//! from the results of one build.
+//! The figures and charts of `docs/benchmarks.md` and `docs/how-to/plan-capacity.md`, and the
+//! README's headline, generated from the results of one build.
 //!
 //! The prose of the pages contains no results. Each generated section stands between the lines
 //! `<!-- begin NAME -->` and `<!-- end NAME -->`. `make bench-report` measures, and then runs the
@@ -27,7 +27,7 @@ pub use results::Results;
 pub fn files(
     results: &Results,
     read: impl Fn(&str) -> Result<String>,
-) -> Result<[(&'static str, String); 4]> {
+) -> Result<[(&'static str, String); 5]> {
     let page = |path: &'static str, sections: &[(&str, String)]| {
         let mut sections = sections.iter();
         let page = sections.try_fold(read(path)?, |page, (name, text)| replace(&page, name, text));
@@ -36,6 +36,7 @@ pub fn files(
     Ok([
         page("docs/benchmarks.md", &sections::all(results)?)?,
         page("docs/how-to/plan-capacity.md", &plan::all(results)?)?,
+        page("README.md", &[("headline", sections::headline(results)?)])?,
         ("docs/images/etcd.svg", chart::etcd(results)?),
         ("docs/images/capacity.svg", chart::capacity(results)?),
     ])

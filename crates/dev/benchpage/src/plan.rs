@@ -3,7 +3,7 @@
 use anyhow::Result;
 
 use crate::format::{number, table, time};
-use crate::results::Results;
+use crate::results::{Results, put_on};
 
 // The example. Reads and writes are per second.
 const KEYS: f64 = 1e9;
@@ -35,7 +35,7 @@ pub(crate) fn all(results: &Results) -> Result<[(&'static str, String); 2]> {
     let value = |name: &str| results.measured(name).map(|figure| figure.value);
     let large = |name: &str| value(&format!("Large node, {name}"));
     let forward = |name: &str| anyhow::Ok(value(name)? - value(&format!("{name}: direct"))?);
-    let (store, replicate) = (large("batch put")?, results.figure("CPU per put", 256)?);
+    let (store, replicate) = (large("batch put")?, value(&put_on(16, 64))?);
     let (forward_read, forward_write) = (forward("Forwarded get")?, forward("Forwarded put")?);
     let batched = Costs {
         read_us: large("batch get")?,

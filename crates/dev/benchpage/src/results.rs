@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 pub(crate) const WORKLOADS: [(&str, &str, u32); 7] = [
     ("Put", "put", 64),
     ("Put, one client", "put", 1),
-    ("Put, moderate load", "put, rate 50 %", 512),
+    ("Put, equal rates", "put, rate 50 %", 512),
     ("Compare-and-swap", "txn CAS", 64),
     ("Linearizable get", "range linearizable", 64),
     ("Serializable get", "range serializable", 64),
@@ -16,7 +16,7 @@ pub(crate) const WORKLOADS: [(&str, &str, u32); 7] = [
 ];
 
 /// The published workloads of `make bench-sdk`, each of which has a file of results.
-const SDK_PARTS: [&str; 12] = [
+const SDK_PARTS: [&str; 17] = [
     "bystanders",
     "delivery",
     "key-watches",
@@ -24,7 +24,12 @@ const SDK_PARTS: [&str; 12] = [
     "renewals",
     "queue",
     "scans",
+    "cold",
     "forwarding",
+    "distance",
+    "rates",
+    "follower",
+    "ranges",
     "idle",
     "backup",
     "capacity",
@@ -32,7 +37,8 @@ const SDK_PARTS: [&str; 12] = [
 ];
 
 /// The figures of `make bench-sdk` whose CPU time is compared with etcd's.
-pub(crate) const APPLICATIONS: [&str; 11] = [
+pub(crate) const APPLICATIONS: [&str; 14] = [
+    "Lone get at a follower",
     "Watch event, 1,000 watches",
     "Put beside 10,000 key watches",
     "Put beside 10,000 prefix watches",
@@ -41,8 +47,10 @@ pub(crate) const APPLICATIONS: [&str; 11] = [
     "Streamed renewal",
     "Head of a queue",
     "Full scan, 1 range",
+    "Full scan, 16 ranges",
     "Full scan, 256 ranges",
     "Small scan, 1 range",
+    "Small scan, 16 ranges",
     "Small scan, 256 ranges",
 ];
 
@@ -58,8 +66,30 @@ pub(crate) const LOADS: [&str; 8] = [
     "REST get",
 ];
 
-/// The numbers of ranges that the suite compares.
-pub(crate) const RANGES: [u32; 4] = [1, 8, 64, 256];
+/// The workloads in which both systems get the same share of etcd's highest rate.
+pub(crate) const EQUAL_RATES: [&str; 4] =
+    ["put, rate 25 %", "put, rate 50 %", "put, rate 75 %", "put, rate 90 %"];
+
+/// The requests whose highest rate with a low latency is measured.
+pub(crate) const RATES: [&str; 2] = ["Puts at a p99 of 10 ms", "Gets at a p99 of 10 ms"];
+
+/// The requests whose latency between distant nodes is measured.
+pub(crate) const DISTANT: [&str; 5] = [
+    "Get at the leader",
+    "Get at a follower",
+    "Put at the leader",
+    "Put at a follower",
+    "Put after a pause",
+];
+
+/// The numbers of ranges and of clients with which puts are measured.
+pub(crate) const RANGES: [(u32, u32); 6] =
+    [(1, 64), (16, 64), (64, 64), (1, 1_024), (16, 1_024), (64, 1_024)];
+
+/// Returns the name of the figure for one of [`RANGES`].
+pub(crate) fn put_on(ranges: u32, clients: u32) -> String {
+    format!("Put, ranges={ranges}, clients={clients}")
+}
 
 /// All results of one run.
 #[derive(Debug)]

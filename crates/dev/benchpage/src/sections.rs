@@ -3,15 +3,21 @@
 use anyhow::Result;
 
 use crate::format::{bold_if, figure, number, ratio, table, target, time};
-use crate::results::{APPLICATIONS, Comparison, LOADS, RANGES, Results, WORKLOADS};
+use crate::results::{
+    APPLICATIONS, Comparison, DISTANT, EQUAL_RATES, LOADS, RANGES, RATES, Results, WORKLOADS,
+    put_on,
+};
 
 const MIB: f64 = 1024.0 * 1024.0;
 
 /// Returns the name and the text of each section.
-pub(crate) fn all(results: &Results) -> Result<[(&'static str, String); 10]> {
+pub(crate) fn all(results: &Results) -> Result<[(&'static str, String); 13]> {
     Ok([
         ("machine", machine(&results.comparison)),
+        ("headline", headline(results)?),
         ("etcd", workloads(results)?),
+        ("rates", rates(results)?),
+        ("distance", distance(results)?),
         ("applications", applications(results)?),
         ("capacity", capacity(results)?),
         ("overheads", overheads(results)?),
@@ -29,6 +35,47 @@ fn machine(run: &Comparison) -> String {
          * One machine with {} cores ({}), shared by all nodes and clients.",
         run.holdfast_version, run.built, run.etcd_version, run.cores, run.processor,
     )
+}
+
+/// Compares puts under full load, at which the rates differ, and at equal rates.
+pub(crate) fn headline(results: &Results) -> Result<String> {
+    let full = results.cell("put", 64)?;
+    let mut equal = Vec::new();
+    for workload in EQUAL_RATES {
+        equal.push(results.cell(workload, 512)?.cpu_ratio[1]);
+    }
+    equal.sort_by(f64::total_cmp);
+    Ok(format!(
+        "With 64 clients, Holdfast serves {} times etcd's puts per second, for {} of its CPU time \
+         per put.\nAt equal rates, a put takes {} to {} of etcd's CPU time.",
+        number(full.holdfast.per_second / full.etcd.per_second),
+        number(full.cpu_ratio[1]),
+        number(equal[0]),
+        number(equal[equal.len() - 1]),
+    ))
+}
+
+fn rates(results: &Results) -> Result<String> {
+    let mut rows = Vec::new();
+    for name in RATES {
+        let gain = results.measured(&format!("{name} / etcd"))?.value;
+        let mut row = row_of(results, name, name, &["", ": etcd"])?;
+        row.push(bold_if(gain < 1.0, number(gain)));
+        rows.push(row);
+    }
+    Ok(table(&["Per second", "Holdfast", "etcd", "Ratio"], &rows))
+}
+
+fn distance(results: &Results) -> Result<String> {
+    let mut rows = Vec::new();
+    for label in DISTANT {
+        let name = format!("{label}, median in round trips");
+        let (ours, etcd) = (results.measured(&name)?, results.measured(&format!("{name}: etcd"))?);
+        let is_loss = ours.value > etcd.value || ours.verdict.as_deref() == Some("missed");
+        let ours = bold_if(is_loss, number(ours.value));
+        rows.push(vec![label.to_owned(), ours, number(etcd.value)]);
+    }
+    Ok(table(&["Median latency in round trips", "Holdfast", "etcd"], &rows))
 }
 
 fn workloads(results: &Results) -> Result<String> {
@@ -87,6 +134,7 @@ fn overheads(results: &Results) -> Result<String> {
         "Latency of a lone renewal / a put",
         "Renewals on one stream / etcd",
         "Full scan, 256 ranges / 1 range",
+        "Batched get of cold keys / cached",
         "Forwarded get / direct",
         "Idle node among 12 / among 3",
         "Put p99 during a backup / no backup",
@@ -155,15 +203,13 @@ fn failover(results: &Results) -> Result<String> {
 
 fn ranges(results: &Results) -> Result<String> {
     let mut rows = Vec::new();
-    for ranges in RANGES {
-        rows.push(vec![
-            ranges.to_string(),
-            time(results.figure("CPU per put", ranges)?),
-            number(results.figure("puts", ranges)?),
-            number(results.figure("records loaded", ranges)?),
-        ]);
+    for (ranges, clients) in RANGES {
+        let endings = ["", ": rate", ": per entry", ": per sync"];
+        let mut row = row_of(results, &ranges.to_string(), &put_on(ranges, clients), &endings)?;
+        row.insert(1, clients.to_string());
+        rows.push(row);
     }
-    let heads = ["Ranges", "CPU time per put", "Puts per second", "Records loaded per second"];
+    let heads = ["Ranges", "Clients", "CPU time", "Puts per second", "Per entry", "Per sync"];
     Ok(table(&heads, &rows))
 }
 

@@ -3,12 +3,13 @@
 use serde_json::{Value, json};
 
 use crate::format::number;
-use crate::results::{APPLICATIONS, LOADS, RANGES, WORKLOADS};
+use crate::results::{APPLICATIONS, DISTANT, EQUAL_RATES, LOADS, RANGES, RATES, WORKLOADS, put_on};
 use crate::{Results, files};
 
-const PAGES: [&str; 2] = [
+const PAGES: [&str; 3] = [
     include_str!("../../../../docs/benchmarks.md"),
     include_str!("../../../../docs/how-to/plan-capacity.md"),
+    include_str!("../../../../README.md"),
 ];
 
 /// Holdfast takes a quarter of etcd's CPU time, and four times as much for watches.
@@ -17,8 +18,13 @@ fn comparison() -> Value {
         json!({"cpu_us": cpu_us, "per_second": 12_345, "p99_ms": 5, "memory_bytes": 1 << 30,
             "disk_bytes": 1 << 20})
     };
-    let cells = WORKLOADS.map(|(_, workload, clients)| {
-        let ratio = if workload == "watch" { 4.0 } else { 0.25 };
+    let equal = EQUAL_RATES.map(|workload| ("", workload, 512));
+    let cells = equal.into_iter().chain(WORKLOADS).map(|(_, workload, clients)| {
+        let ratio = match workload {
+            "watch" => 4.0,
+            "put, rate 75 %" => 0.75,
+            _ => 0.25,
+        };
         json!({"workload": workload, "clients": clients, "at_leader": clients == 1,
             "etcd": medians(400.0), "holdfast": medians(400.0 * ratio),
             "cpu_ratio": vec![ratio; 3]})
@@ -27,21 +33,19 @@ fn comparison() -> Value {
         ["etcd", "Holdfast"].map(|system| json!({"fault": fault, "system": system, "seconds": 1}))
     });
     json!({"holdfast_version": "9.9.9", "etcd_version": "etcd 3", "cores": 2, "processor": "CPU",
-        "built": "make", "cells": cells, "outages": outages.concat(), "failed": 0})
+        "built": "make", "cells": cells.collect::<Vec<_>>(),
+        "outages": outages.concat(), "failed": 0})
 }
 
 fn suite(errors: u64) -> Value {
     let names = [
-        "CPU per put",
-        "puts",
-        "records loaded",
         "idle node",
         "memory of a new node",
         "memory of another empty range",
         "first read of a range",
         "first write to a range",
     ];
-    let figures = RANGES.into_iter().chain([10, 266]).flat_map(|ranges| {
+    let figures = [10, 266].into_iter().flat_map(|ranges| {
         names.map(|what| json!({"what": what, "ranges": ranges, "value": 50, "errors": errors}))
     });
     json!({"figures": figures.collect::<Vec<_>>()})
@@ -55,6 +59,7 @@ fn sdk() -> Value {
         "Memory per key watch",
         "Latency of a lone renewal",
         "Renewals on one stream",
+        "Batched get of cold keys",
         "Forwarded get",
         "Forwarded put",
         "Idle node among 12",
@@ -77,10 +82,14 @@ fn sdk() -> Value {
     ];
     let mut names: Vec<String> = APPLICATIONS.into_iter().chain(others).map(String::from).collect();
     names.extend(large.map(|name| format!("Large node, {name}")));
+    names.extend(RATES.map(String::from));
+    names.extend(DISTANT.map(|name| format!("{name}, median in round trips")));
+    names.extend(RANGES.map(|(ranges, clients)| put_on(ranges, clients)));
     for nodes in ["3 nodes", "6 nodes", "12 nodes", "12 nodes, busiest node"] {
         names.extend(LOADS.map(|load| format!("{load}, {nodes}")));
     }
-    let baselines = "etcd,no watches,a put,1 range,direct,among 3,no backup,3 nodes,a million keys";
+    let baselines = "etcd,no watches,a put,1 range,direct,among 3,no backup,3 nodes,\
+                     a million keys,cached,rate,per entry,per sync";
     let time = |name: &str, us: u32| {
         json!({"name": name, "unit": "µs",
             "value": us, "low": us, "high": us})
@@ -98,7 +107,7 @@ fn sdk() -> Value {
 }
 
 /// Returns the pages and charts, with the results of one part replaced if it is given.
-fn generate(pages: [&str; 2], replaced: Option<(&str, Value)>) -> anyhow::Result<[String; 4]> {
+fn generate(pages: [&str; 3], replaced: Option<(&str, Value)>) -> anyhow::Result<[String; 5]> {
     let part = |name: &str| match (name, &replaced) {
         (_, Some((part, results))) if *part == name => results.clone(),
         ("etcd", _) => comparison(),
@@ -107,18 +116,21 @@ fn generate(pages: [&str; 2], replaced: Option<(&str, Value)>) -> anyhow::Result
         _ => json!({"figures": []}),
     };
     let results = Results::read(|name| Ok(part(name).to_string()))?;
-    let files = files(&results, |path| Ok(pages[usize::from(path.contains("plan"))].to_owned()))?;
+    let number =
+        |path: &str| ["benchmarks", "plan", "README"].iter().position(|it| path.contains(it));
+    let files = files(&results, |path| Ok(pages[number(path).unwrap()].to_owned()))?;
     Ok(files.map(|(_, text)| text))
 }
 
 #[test]
 fn figures_are_replaced_and_prose_is_kept() {
     let updated = generate(PAGES, None).unwrap();
-    let [page, plan, ..] = &updated;
+    let [page, plan, readme, ..] = &updated;
     assert!(page.contains("| Put | 100 µs / 400 µs | 0.25 (0.25–0.25) | 12,300 / 12,300 |"));
     assert_eq!(page.matches("| Put |").count(), 1);
     assert!(PAGES[0].lines().filter(|line| line.starts_with('#')).all(|line| page.contains(line)));
-    assert_eq!(generate([page, plan], None).unwrap(), updated);
+    assert!(readme.contains("At equal rates, a put takes 0.25 to 0.75 of etcd's CPU time."));
+    assert_eq!(generate([page, plan, readme], None).unwrap(), updated);
 }
 
 #[test]
@@ -132,13 +144,13 @@ fn losses_and_missed_targets_are_bold() {
 #[test]
 fn example_adds_replication_and_forwarding_to_single_requests() {
     let [_, plan, ..] = generate(PAGES, None).unwrap();
-    assert!(plan.contains("| Busy cores | 1,250 | 1,750 | 1,200 |"));
-    assert!(plan.contains("| Nodes with 12 cores | 261 | 366 | 252 |"));
+    assert!(plan.contains("| Busy cores | 1,300 | 1,800 | 1,200 |"));
+    assert!(plan.contains("| Nodes with 12 cores | 273 | 375 | 252 |"));
 }
 
 #[test]
 fn wins_and_losses_by_the_same_factor_have_equal_bars() {
-    let [_, _, chart, _] = generate(PAGES, None).unwrap();
+    let [.., chart, _] = generate(PAGES, None).unwrap();
     assert_eq!(chart.matches("width=\"189.0\" height=\"20\" fill=\"#1f6feb\"").count(), 6);
     assert_eq!(chart.matches("width=\"189.0\" height=\"20\" fill=\"#c2570c\"").count(), 1);
 }
