@@ -58,7 +58,7 @@ impl ReplicaState {
         self.sleep.note_request();
         // The paths that may wait are boxed, so that the state of a put stays small.
         if self.proposer.must_slow_down(command) {
-            // This comes first, so that no transaction, split or backup waits for the command.
+            // This comes first, so that the command blocks nothing in this range while it waits.
             Box::pin(self.proposer.slow_down(command, deadline, &*self.entropy)).await?;
             if !recheck(command).await {
                 return Err(ProposeError::Outdated);

@@ -8,8 +8,8 @@
 //!    commands reach the log.
 //! 3. The command is authorized, and waits for its keyspace's rate limit. After a wait, it is
 //!    authorized again.
-//! 4. It is proposed. If a transaction across ranges has locked (*claimed*) one of its keys, it
-//!    waits for that transaction, and is authorized again.
+//! 4. It is proposed. It waits if compactions are behind, or if a transaction across ranges has
+//!    locked (*claimed*) one of its keys. After either wait, it is authorized again.
 //! 5. If the keyspace's users changed between steps 3 and 4, the state machine refuses it as
 //!    *outdated*. It then starts again at step 3, a limited number of times.
 
