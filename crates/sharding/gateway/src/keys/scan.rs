@@ -233,7 +233,10 @@ impl RunningScan {
         let page = match is_new && request.snapshot {
             // In a box, so that the state of other scans stays small.
             true => Box::pin(service.begin_snapshot(call, request, interval, merge)).await?,
-            false => merge.fill(call, service.scan_context(), false).await?,
+            false => {
+                let passed_rate_limit = is_first && request.read.passed_rate_limit;
+                merge.fill(call, service.scan_context(), passed_rate_limit).await?
+            }
         };
         if let Some(last) = page.last() {
             self.last_key = Some(last);

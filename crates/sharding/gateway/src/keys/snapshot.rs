@@ -65,7 +65,8 @@ impl KvService {
             let is_fixed = merge.cursors.iter().all(|cursor| cursor.pinned.is_some());
             let page = async {
                 // Permissions and rates are checked here, before the scan can delay writers.
-                merge.pin(call, self.scan_context(), attempts > 0).await?;
+                let passed_rate_limit = attempts > 0 || request.read.passed_rate_limit;
+                merge.pin(call, self.scan_context(), passed_rate_limit).await?;
                 match is_fixed || self.is_one_moment(call, request, interval, merge).await? {
                     true => merge.fill(call, self.scan_context(), true).await.map(Some),
                     false => Ok(None),

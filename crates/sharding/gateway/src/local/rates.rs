@@ -41,7 +41,7 @@ use crate::charges::{
 use crate::disk::ReadKind;
 use crate::forward::ForwardSender;
 use crate::parts::GatewayParts;
-use crate::query::{ItemResult, Query, QueryResult, ReadResponse, ReadSpec};
+use crate::query::{ItemResult, Query, QueryResult, ReadSpec};
 use crate::rates::{Admitted, Budget, OperationKind, RateEnvironment, RateExceeded, RateLimits};
 use crate::topology::Topology;
 use crate::types::{ApiError, ApiResponse, Observer};
@@ -215,18 +215,18 @@ impl RateLimiter {
             }
             (_, QueryResult::Etcd(Err(_))) => {}
             _ => {
-                let bytes = bytes_of(reply) as u64;
+                let bytes = bytes_of_reply(reply) as u64;
                 budget.charge_response(kind_of(query), bytes);
                 self.observer.served(budget.keyspace(), operations_of(query), bytes);
             }
         }
     }
 
-    /// Like [`RateLimiter::admit_query`], for the reads of a scan in `count` ranges.
+    /// Like [`RateLimiter::admit_query`], for `count` pages of ranges, in a scan or of history.
     ///
     /// # Errors
     /// [`ApiError::Overloaded`].
-    pub(crate) async fn admit_scans(
+    pub(crate) async fn admit_pages(
         &self,
         budget: &Arc<Budget>,
         count: usize,
@@ -241,33 +241,10 @@ impl RateLimiter {
         self.admit(budget, OperationKind::Scan, amounts, deadline).await.map(Some)
     }
 
-    /// Charges for the `responses` to such reads.
-    pub(crate) fn charge_scans<'a>(
-        &self,
-        budget: &Budget,
-        responses: impl Iterator<Item = &'a ReadResponse> + Clone,
-    ) {
-        let bytes = responses.clone().map(|response| bytes_of(&response.reply) as u64).sum();
-        budget.charge_response(OperationKind::Scan, bytes);
-        self.observer.served(budget.keyspace(), responses.count() as u64, bytes);
-    }
-
-    /// Waits until a page of history that a client reads is admitted.
-    ///
-    /// # Errors
-    /// [`ApiError::Overloaded`].
-    pub(super) async fn admit_page(
-        &self,
-        budget: &Arc<Budget>,
-        deadline: Deadline,
-    ) -> Result<Admitted, ApiError> {
-        self.admit(budget, OperationKind::Scan, [1, 0], deadline).await
-    }
-
-    /// Charges for such a page.
-    pub(super) fn charge_page(&self, budget: &Budget, bytes: usize) {
+    /// Charges for such pages, which have `bytes` in total.
+    pub(crate) fn charge_pages(&self, budget: &Budget, count: usize, bytes: usize) {
         budget.charge_response(OperationKind::Scan, bytes as u64);
-        self.observer.served(budget.keyspace(), 1, bytes as u64);
+        self.observer.served(budget.keyspace(), count as u64, bytes as u64);
     }
 
     async fn admit(
@@ -338,7 +315,7 @@ fn operations_of_etcd(txn: &kv::command::EtcdTxn) -> u64 {
 }
 
 /// Returns the bytes of keys and values in a reply.
-fn bytes_of(reply: &QueryResult) -> usize {
+pub(crate) fn bytes_of_reply(reply: &QueryResult) -> usize {
     match reply {
         QueryResult::Get(entry) => bytes_of_entries(entry),
         QueryResult::GetMany(entries) => bytes_of_entries(entries.iter().flatten()),

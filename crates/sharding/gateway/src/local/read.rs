@@ -13,7 +13,8 @@
 //! 5. Reads at one *point*, a revision and a time: from the cache, or else on a disk thread.
 //! 6. Charges the response to the budget, and repeats the checks of epoch and suspension.
 //!
-//! `stages` times slow requests.
+//! A read that another step has paid for (`ReadSpec::is_charged`) bypasses the budget. `stages`
+//! times slow requests.
 
 use std::time::Duration;
 

@@ -26,6 +26,7 @@ mod folding;
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -34,8 +35,9 @@ use holdfast_kv as kv;
 use holdfast_kv::command::RangeRead;
 use holdfast_model::limits::{SCAN_PAGE_BYTES_MAX, SCAN_PAGE_KEYS_MAX};
 use holdfast_model::{KeysDigest, KeyspaceId, RangeId, Span, millis, position};
-use holdfast_runtime::Deadline;
+use holdfast_runtime::{Deadline, timeout};
 
+use crate::local::bytes_of_reply;
 use crate::query::{Page, Query, QueryResult, ReadResponse, ReadSpec, ScanQuery, query_limit};
 use crate::rates::Budget;
 use crate::router::{RangeScan, Router};
@@ -67,6 +69,9 @@ const PAGE_RANGE_BYTES: usize = 114;
 /// Maximum number of bytes of an encoded entry besides its key and value: five numbers, three
 /// lengths.
 const ENTRY_HEAD_BYTES: usize = 72;
+/// Longest time for which reads reserve bytes of a rate limit. They may wait for a range without a
+/// leader, while the reservation blocks the keyspace's other ranges.
+const RESERVATION_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// Reads an interval for a transaction. `points` has the point for each span of the hash ring.
 /// Returns the entries that fit into the limit of `read` and into `bytes_max`, and whether there
@@ -521,13 +526,19 @@ impl MergingScan {
             }
             _ => None,
         };
-        let mut _admitted = None;
+        let mut admitted = None;
         if let Some(budget) = &budget {
-            let admit = rates.admit_scans(budget, wanted.len(), passed_rate_limit, call.deadline);
-            _admitted = Box::pin(admit).await?;
+            let admit = rates.admit_pages(budget, wanted.len(), passed_rate_limit, call.deadline);
+            admitted = Box::pin(admit).await?;
         }
-        let passed_rate_limit = passed_rate_limit || budget.is_some();
-        self.read_chunks(call, context, wanted, passed_rate_limit, budget.as_deref()).await
+        let budget = budget.as_deref();
+        let mut read = pin!(self.read_chunks(call, context, wanted, passed_rate_limit, budget));
+        if let Some(_admitted) = admitted
+            && let Ok(has_read) = timeout(RESERVATION_TIME_MAX, &mut read).await
+        {
+            return has_read;
+        }
+        read.await
     }
 
     /// Reads the `wanted` chunks concurrently, and charges them to `budget`. If any was read, those
@@ -541,7 +552,7 @@ impl MergingScan {
         budget: Option<&Budget>,
     ) -> Result<bool, ApiError> {
         let count = self.cursors.len().max(1);
-        let mut level = None;
+        let (is_charged, mut level) = (budget.is_some(), None);
         let reads = wanted.iter().map(|&(index, limit, bytes_max)| {
             let cursor = &self.cursors[index];
             let rest = cursor.rest.clone().unwrap_or_default();
@@ -564,7 +575,7 @@ impl MergingScan {
                     let (topology, read) = (router.topology(), &self.read);
                     let level = *level.get_or_insert_with(|| topology.level_of(place, read));
                     let spec = topology.read_spec_at_level(place, read, level, None);
-                    ReadSpec { passed_rate_limit, is_multi_range: count > 1, ..spec }
+                    ReadSpec { is_multi_range: count > 1, ..spec }
                 }
                 // An empty range at revision 0 has no point to read at, nor anything to return.
                 pinned => ReadSpec {
@@ -572,11 +583,11 @@ impl MergingScan {
                     max_staleness: None,
                     min: pinned,
                     at: pinned,
-                    passed_rate_limit,
                     ..ReadSpec::default()
                 },
             };
-            let spec = ReadSpec { is_charged: budget.is_some(), ..spec };
+            let passed_rate_limit = passed_rate_limit || is_charged;
+            let spec = ReadSpec { passed_rate_limit, is_charged, ..spec };
             RangeScan { range_span: cursor.range_span, spec, query }
         });
         let reads: Vec<_> = reads.collect();
@@ -584,7 +595,8 @@ impl MergingScan {
         let responses = router.scan_ranges(call, &self.keyspace, &reads, &now).await;
         let mut served = responses.iter().filter_map(|(served, _)| served.as_ref().ok());
         if let Some(budget) = budget {
-            router.rates().charge_scans(budget, served.clone());
+            let bytes = served.clone().map(|response| bytes_of_reply(&response.reply)).sum();
+            router.rates().charge_pages(budget, served.clone().count(), bytes);
         }
         let has_read = served.next().is_some();
         // From the last one, because a division moves the cursors behind it.

@@ -146,7 +146,9 @@ impl TxnService {
             contender,
         });
         let rates = self.router.rates();
-        let Some(budget) = rates.budget(range, &request.call.identity) else {
+        // A snapshot scan has been admitted before it claims its interval.
+        let budget = rates.budget(range, &request.call.identity);
+        let Some(budget) = budget.filter(|_| !request.txn.is_snapshot()) else {
             return self.run(&request, due).await;
         };
         let run = Box::pin(self.run(&request, due));

@@ -1,7 +1,7 @@
 //! Snapshot scans and atomic reads, with changes before and between their two rounds.
 
 use futures_util::future::join;
-use holdfast_client::{Client, Error, Operation, Splits};
+use holdfast_client::{Client, Error, KeyspaceChanges, LimitChanges, Operation, Splits};
 use holdfast_env::marks;
 use holdfast_model::position;
 use holdfast_node::versions::NEWEST;
@@ -295,6 +295,45 @@ fn scans_without_a_pause_and_expiring_keys_do_not_starve_each_other() {
         assert_eq!(scanners.map(|scanner| scene.finish(scanner)), [4, 4], "keys do not expire");
         scene.finish(writer);
         assert!(marks::passed(marks::SNAPSHOT_READ_CLAIMED) > 0);
+    });
+}
+
+fn limit_bytes_per_second(scene: &mut Scene<'_>, bytes: u64) {
+    let limits = LimitChanges { bytes_per_second: Some(bytes), ..<_>::default() };
+    let changes = KeyspaceChanges { limits, ..<_>::default() };
+    scene.ask(async move |client| {
+        client.cluster().alter_keyspace_with(BANK, changes).await.unwrap();
+    });
+    scene.wait(MOMENT);
+}
+
+#[test]
+fn busy_scan_waits_for_the_rate_limit_only_once() {
+    play(|scene| {
+        limit_bytes_per_second(scene, 1_000);
+        let (reading, busy) = busy_scan(scene, |scene| {
+            scene.execute(0, increment(&ALL)).unwrap();
+        });
+        // The home range of the scan is now in debt for 100 s.
+        scene.ask(async |client| client.put(A.sibling(), vec![0; 100_000]).await.unwrap());
+        drop(busy);
+        assert_eq!(scene.finish(reading), [2, 2, 3]);
+    });
+}
+
+#[test]
+fn scan_that_waits_for_a_leader_leaves_the_rate_to_other_ranges() {
+    play_apart(C, |scene| {
+        limit_bytes_per_second(scene, 100_000);
+        (3..5).for_each(|machine| scene.cluster.kill(machine));
+        let reading = read(scene, Form::Scan);
+        scene.wait(MOMENT);
+        let sent = scene.send(0, increment(&[A]));
+        scene.wait(MOMENT);
+        assert!(sent.is_finished() && !reading.is_finished());
+        scene.finish(sent).unwrap();
+        (3..5).for_each(|machine| scene.cluster.start(machine));
+        assert_eq!(scene.finish(reading), [2, 1, 1]);
     });
 }
 
