@@ -308,9 +308,16 @@ impl RateExceeded {
     }
 }
 
+impl Admitted {
+    /// Whether it reserves any bytes, which it does only under a limit on bytes.
+    pub fn has_reserved(&self) -> bool {
+        !self.reserved.is_zero()
+    }
+}
+
 impl Drop for Admitted {
     fn drop(&mut self) {
-        if !self.reserved.is_zero() {
+        if self.has_reserved() {
             self.budget.current_state().refund(self.reserved);
         }
     }

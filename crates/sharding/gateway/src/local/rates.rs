@@ -17,9 +17,11 @@
 //! * A transaction across ranges waits once, at its coordinator, before it locks any key. Its
 //!   *shares*, the commands for single ranges, do not wait.
 //! * A scan of several ranges waits at the node that has received it, which is also charged for all
-//!   its reads. A debt on another node would not delay the next scan.
+//!   its reads. A debt on another node would not delay the next scan. If it is a snapshot, the
+//!   transaction that claims its keys does not wait again.
 //! * If no keyspace has a rate, an operation costs a comparison of two numbers.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,9 +30,9 @@ use holdfast_kv as kv;
 use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
 use holdfast_model::{KeyspaceId, RangeId};
 use holdfast_replica::adds_data;
-use holdfast_runtime::Deadline;
 use holdfast_runtime::account::{Accounts, Resource};
 use holdfast_runtime::stages::{self, Stage};
+use holdfast_runtime::{Deadline, timeout};
 use holdfast_wire::peer::v1::RateDemand;
 use prost::Message;
 
@@ -41,7 +43,7 @@ use crate::charges::{
 use crate::disk::ReadKind;
 use crate::forward::ForwardSender;
 use crate::parts::GatewayParts;
-use crate::query::{ItemResult, Query, QueryResult, ReadSpec};
+use crate::query::{ItemResult, Query, QueryResult, ReadResponse, ReadSpec};
 use crate::rates::{Admitted, Budget, OperationKind, RateEnvironment, RateExceeded, RateLimits};
 use crate::topology::Topology;
 use crate::types::{ApiError, ApiResponse, Observer};
@@ -49,6 +51,9 @@ use crate::types::{ApiError, ApiResponse, Observer};
 /// Maximum size of an exempt delete or transaction. It is replicated whole, although it stores
 /// nothing.
 const EXEMPT_BYTES_MAX: usize = 64 * 1024;
+/// Longest time for which a scan of several ranges reserves bytes. It may wait for a range without
+/// a leader, while its reservation blocks the keyspace's other ranges.
+const RESERVATION_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// Applies the rates of keyspaces to the operations that this node serves.
 pub(crate) struct RateLimiter {
@@ -215,18 +220,49 @@ impl RateLimiter {
             }
             (_, QueryResult::Etcd(Err(_))) => {}
             _ => {
-                let bytes = bytes_of_reply(reply) as u64;
+                let bytes = bytes_of(reply) as u64;
                 budget.charge_response(kind_of(query), bytes);
                 self.observer.served(budget.keyspace(), operations_of(query), bytes);
             }
         }
     }
 
+    /// Runs the reads of a scan in `count` ranges once they are admitted, and charges for them. If
+    /// they outlast their reservation, their responses are held back until they are admitted again.
+    ///
+    /// # Errors
+    /// [`ApiError::Overloaded`].
+    pub(crate) async fn pace_scans<T>(
+        &self,
+        budget: &Arc<Budget>,
+        count: usize,
+        passed_rate_limit: bool,
+        deadline: Deadline,
+        read: impl Future<Output = Vec<(Result<ReadResponse, ApiError>, T)>>,
+    ) -> Result<Vec<(Result<ReadResponse, ApiError>, T)>, ApiError> {
+        let admitted = self.admit_pages(budget, count, passed_rate_limit, deadline).await?;
+        let mut read = pin!(read);
+        let (responses, _admitted) = match admitted.filter(Admitted::has_reserved) {
+            None => (read.await, None),
+            Some(admitted) => match timeout(RESERVATION_TIME_MAX, &mut read).await {
+                Ok(responses) => (responses, Some(admitted)),
+                Err(_) => {
+                    drop(admitted);
+                    (read.await, self.admit_pages(budget, 0, false, deadline).await?)
+                }
+            },
+        };
+        let served = responses.iter().filter_map(|(served, _)| served.as_ref().ok());
+        let bytes = served.clone().map(|served| bytes_of(&served.reply)).sum();
+        self.charge_pages(budget, served.count(), bytes);
+        Ok(responses)
+    }
+
     /// Like [`RateLimiter::admit_query`], for `count` pages of ranges, in a scan or of history.
     ///
     /// # Errors
     /// [`ApiError::Overloaded`].
-    pub(crate) async fn admit_pages(
+    pub(super) async fn admit_pages(
         &self,
         budget: &Arc<Budget>,
         count: usize,
@@ -242,7 +278,7 @@ impl RateLimiter {
     }
 
     /// Charges for such pages, which have `bytes` in total.
-    pub(crate) fn charge_pages(&self, budget: &Budget, count: usize, bytes: usize) {
+    pub(super) fn charge_pages(&self, budget: &Budget, count: usize, bytes: usize) {
         budget.charge_response(OperationKind::Scan, bytes as u64);
         self.observer.served(budget.keyspace(), count as u64, bytes as u64);
     }
@@ -315,7 +351,7 @@ fn operations_of_etcd(txn: &kv::command::EtcdTxn) -> u64 {
 }
 
 /// Returns the bytes of keys and values in a reply.
-pub(crate) fn bytes_of_reply(reply: &QueryResult) -> usize {
+fn bytes_of(reply: &QueryResult) -> usize {
     match reply {
         QueryResult::Get(entry) => bytes_of_entries(entry),
         QueryResult::GetMany(entries) => bytes_of_entries(entries.iter().flatten()),

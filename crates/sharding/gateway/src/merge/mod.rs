@@ -26,7 +26,6 @@ mod folding;
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
-use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -35,11 +34,9 @@ use holdfast_kv as kv;
 use holdfast_kv::command::RangeRead;
 use holdfast_model::limits::{SCAN_PAGE_BYTES_MAX, SCAN_PAGE_KEYS_MAX};
 use holdfast_model::{KeysDigest, KeyspaceId, RangeId, Span, millis, position};
-use holdfast_runtime::{Deadline, timeout};
+use holdfast_runtime::Deadline;
 
-use crate::local::bytes_of_reply;
 use crate::query::{Page, Query, QueryResult, ReadResponse, ReadSpec, ScanQuery, query_limit};
-use crate::rates::Budget;
 use crate::router::{RangeScan, Router};
 use crate::timing::RequestTimer;
 use crate::token::{Kind, SpanPosition, Token};
@@ -69,9 +66,6 @@ const PAGE_RANGE_BYTES: usize = 114;
 /// Maximum number of bytes of an encoded entry besides its key and value: five numbers, three
 /// lengths.
 const ENTRY_HEAD_BYTES: usize = 72;
-/// Longest time for which reads reserve bytes of a rate limit. They may wait for a range without a
-/// leader, while the reservation blocks the keyspace's other ranges.
-const RESERVATION_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// Reads an interval for a transaction. `points` has the point for each span of the hash ring.
 /// Returns the entries that fit into the limit of `read` and into `bytes_max`, and whether there
@@ -512,47 +506,54 @@ impl MergingScan {
     }
 
     /// Reads the next chunk of every [wanted](Self::wanted) range, and returns whether any was
-    /// read. The reads wait for the keyspace's rate limit, unless they `passed_rate_limit`.
+    /// read. Unless they `passed_rate_limit`, the reads wait for the keyspace's rate limit, and
+    /// those that an overload rejects are left to the next attempt if another one has succeeded.
     async fn refill(
         &mut self,
         call: &CallContext,
-        context: ScanContext<'_>,
+        ScanContext { router, timer, applies_rate_limit }: ScanContext<'_>,
         passed_rate_limit: bool,
     ) -> Result<bool, ApiError> {
-        let (wanted, rates) = (self.wanted(), context.router.rates());
+        let (wanted, rates) = (self.wanted(), router.rates());
         let budget = match &self.cursors[..] {
-            [first, _, ..] if context.applies_rate_limit && !wanted.is_empty() => {
+            [first, _, ..] if applies_rate_limit && !wanted.is_empty() => {
                 rates.budget(first.range_span.range, &call.identity)
             }
             _ => None,
         };
-        let mut admitted = None;
-        if let Some(budget) = &budget {
-            let admit = rates.admit_pages(budget, wanted.len(), passed_rate_limit, call.deadline);
-            admitted = Box::pin(admit).await?;
+        let reads = self.reads(router.topology(), &wanted, passed_rate_limit, budget.is_some());
+        let now = || timer.map(RequestTimer::now).unwrap_or_default();
+        let scan = || router.scan_ranges(call, &self.keyspace, &reads, &now);
+        let responses = match &budget {
+            Some(budget) => {
+                let (count, deadline) = (reads.len(), call.deadline);
+                Box::pin(rates.pace_scans(budget, count, passed_rate_limit, deadline, scan()))
+                    .await?
+            }
+            None => scan().await,
+        };
+        let has_read = responses.iter().any(|(served, _)| served.is_ok());
+        // From the last one, because a division moves the cursors behind it.
+        for ((index, ..), (served, at)) in wanted.into_iter().zip(responses).rev() {
+            match served {
+                Ok(served) => self.accept(index, served, at)?,
+                Err(error) if has_read && !passed_rate_limit && error.retry_after().is_some() => {}
+                Err(error) => self.divide(router.topology(), index, error)?,
+            }
         }
-        let budget = budget.as_deref();
-        let mut read = pin!(self.read_chunks(call, context, wanted, passed_rate_limit, budget));
-        if let Some(_admitted) = admitted
-            && let Ok(has_read) = timeout(RESERVATION_TIME_MAX, &mut read).await
-        {
-            return has_read;
-        }
-        read.await
+        Ok(has_read)
     }
 
-    /// Reads the `wanted` chunks concurrently, and charges them to `budget`. If any was read, those
-    /// that an overload rejected are left to the next attempt, unless they `passed_rate_limit`.
-    async fn read_chunks(
-        &mut self,
-        call: &CallContext,
-        ScanContext { router, timer, .. }: ScanContext<'_>,
-        wanted: Vec<(usize, usize, usize)>,
+    /// Returns the reads of the `wanted` chunks.
+    fn reads(
+        &self,
+        topology: &Topology,
+        wanted: &[(usize, usize, usize)],
         passed_rate_limit: bool,
-        budget: Option<&Budget>,
-    ) -> Result<bool, ApiError> {
+        is_charged: bool,
+    ) -> Vec<RangeScan> {
         let count = self.cursors.len().max(1);
-        let (is_charged, mut level) = (budget.is_some(), None);
+        let mut level = None;
         let reads = wanted.iter().map(|&(index, limit, bytes_max)| {
             let cursor = &self.cursors[index];
             let rest = cursor.rest.clone().unwrap_or_default();
@@ -572,7 +573,7 @@ impl MergingScan {
                 Locator::RangeSpan { keyspace: &self.keyspace, range_span: cursor.range_span };
             let spec = match cursor.pinned {
                 None => {
-                    let (topology, read) = (router.topology(), &self.read);
+                    let read = &self.read;
                     let level = *level.get_or_insert_with(|| topology.level_of(place, read));
                     let spec = topology.read_spec_at_level(place, read, level, None);
                     ReadSpec { is_multi_range: count > 1, ..spec }
@@ -590,24 +591,7 @@ impl MergingScan {
             let spec = ReadSpec { passed_rate_limit, is_charged, ..spec };
             RangeScan { range_span: cursor.range_span, spec, query }
         });
-        let reads: Vec<_> = reads.collect();
-        let now = || timer.map(RequestTimer::now).unwrap_or_default();
-        let responses = router.scan_ranges(call, &self.keyspace, &reads, &now).await;
-        let mut served = responses.iter().filter_map(|(served, _)| served.as_ref().ok());
-        if let Some(budget) = budget {
-            let bytes = served.clone().map(|response| bytes_of_reply(&response.reply)).sum();
-            router.rates().charge_pages(budget, served.clone().count(), bytes);
-        }
-        let has_read = served.next().is_some();
-        // From the last one, because a division moves the cursors behind it.
-        for ((index, ..), (served, at)) in wanted.into_iter().zip(responses).rev() {
-            match served {
-                Ok(served) => self.accept(index, served, at)?,
-                Err(error) if has_read && !passed_rate_limit && error.retry_after().is_some() => {}
-                Err(error) => self.divide(router.topology(), index, error)?,
-            }
-        }
-        Ok(has_read)
+        reads.collect()
     }
 
     /// Replaces a cursor whose range has split by its halves. Returns any other `error`.

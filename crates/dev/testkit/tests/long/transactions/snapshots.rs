@@ -314,7 +314,7 @@ fn busy_scan_waits_for_the_rate_limit_only_once() {
         let (reading, busy) = busy_scan(scene, |scene| {
             scene.execute(0, increment(&ALL)).unwrap();
         });
-        // The home range of the scan is now in debt for 100 s.
+        // The home range of the scan is now in debt for a minute.
         scene.ask(async |client| client.put(A.sibling(), vec![0; 100_000]).await.unwrap());
         drop(busy);
         assert_eq!(scene.finish(reading), [2, 2, 3]);
@@ -334,6 +334,25 @@ fn scan_that_waits_for_a_leader_leaves_the_rate_to_other_ranges() {
         scene.finish(sent).unwrap();
         (3..5).for_each(|machine| scene.cluster.start(machine));
         assert_eq!(scene.finish(reading), [2, 1, 1]);
+    });
+}
+
+#[test]
+fn scans_that_have_waited_for_a_leader_together_keep_to_the_rate() {
+    play_apart(C, |scene| {
+        scene.ask(async |client| client.put(D, vec![0; 50_000]).await.unwrap());
+        limit_bytes_per_second(scene, 500);
+        (3..5).for_each(|machine| scene.cluster.kill(machine));
+        let scans = [(); 4].map(|()| {
+            scene.connect(0, async |channel| {
+                let scan = v1::ScanRequest { keyspace: BANK.into(), ..<_>::default() };
+                KvClient::new(channel).scan(scan).await?.into_inner().message().await
+            })
+        });
+        scene.wait(MOMENT);
+        (3..5).for_each(|machine| scene.cluster.start(machine));
+        let pages = scans.map(|scan| scene.finish(scan).map(drop));
+        assert_eq!(pages.iter().flatten().count(), 1, "{pages:?}");
     });
 }
 
