@@ -16,9 +16,9 @@
 //!   to have only read, such as a delete whose condition failed, is subject to the limit after all.
 //! * A transaction across ranges waits once, at its coordinator, before it locks any key. Its
 //!   *shares*, the commands for single ranges, do not wait.
-//! * A scan of several ranges waits at the node that has received it, which is also charged for all
-//!   its reads. A debt on another node would not delay the next scan. If it is a snapshot, the
-//!   transaction that claims its keys does not wait again.
+//! * A scan of several ranges waits at the node that has received it, which is also charged for it.
+//!   A debt on another node would not delay the next scan. If it is a snapshot, the transaction
+//!   that claims its keys does not wait again.
 //! * If no keyspace has a rate, an operation costs a comparison of two numbers.
 
 use std::pin::pin;
@@ -229,6 +229,8 @@ impl RateLimiter {
 
     /// Runs the reads of a scan in `count` ranges once they are admitted, and charges for them. If
     /// they outlast their reservation, their responses are held back until they are admitted again.
+    /// Reads that have `passed_rate_limit` neither wait nor reserve. The bytes of responses that
+    /// are rejected are not charged.
     ///
     /// # Errors
     /// [`ApiError::Overloaded`].
