@@ -23,6 +23,8 @@ use super::pace::{BURST, Pace};
 pub(super) const WAITERS_MAX: usize = 4_096;
 /// Smallest reservation of a scan, since a large one may follow many small ones.
 const SCAN_BYTES_MIN: u64 = 1 << 20;
+/// Longest time for which the reservation of a page delays the next operation.
+const PAGE_DELAY_MAX: Duration = Duration::from_millis(100);
 /// Interval at which the node's share is computed from the demands of its peers.
 const SHARE_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -42,8 +44,10 @@ pub enum OperationKind {
     Write,
     /// A read of single keys.
     Lookup,
-    /// A read of any number of keys.
+    /// A read of any number of keys in one range.
     Scan,
+    /// A page of a scan of several ranges. It must pass [`Budget::schedule_page`] too.
+    Page,
 }
 
 /// An admitted operation. It reserves bytes for its response, so keep it until that is charged.
@@ -70,7 +74,7 @@ struct State {
     advanced_at: Duration,
     shared_at: Option<Duration>,
     /// The moving average of the response sizes of each [`OperationKind`].
-    response_bytes: [u64; 3],
+    response_bytes: [u64; 4],
     /// The waiting operations, by ticket number.
     queue: BTreeMap<u64, Waiter>,
     /// The reservations of waiters that are admitted, but have not run since.
@@ -98,7 +102,7 @@ impl Budget {
             bytes: Pace::new("bytes", of.limits.bytes_per_second),
             advanced_at: Duration::ZERO,
             shared_at: None,
-            response_bytes: [0; 3],
+            response_bytes: [0; 4],
             queue: BTreeMap::new(),
             admitted: BTreeMap::new(),
             next_ticket: 0,
@@ -135,7 +139,7 @@ impl Budget {
         amounts: [u64; 2],
         deadline: Deadline,
     ) -> Result<Admitted, RateExceeded> {
-        let patience = Deadline::after(deadline.remaining() / 4 * 3);
+        let patience = Deadline::after(patience_until(deadline));
         let wake = Arc::new(Notify::new());
         let waiter = Waiter { kind, amounts, wake: wake.clone() };
         let number = self.current_state().join(waiter, patience.remaining())?;
@@ -174,6 +178,19 @@ impl Budget {
         state.bytes.charge(bytes);
         let average = &mut state.response_bytes[kind as usize];
         *average = average.midpoint(bytes);
+    }
+
+    /// Returns the time for which a complete page is held back, so that the pages before it are
+    /// paid off. `bytes` were read and charged for it.
+    ///
+    /// # Errors
+    /// [`RateExceeded`] if it cannot be returned in time, or only above the limit.
+    pub fn schedule_page(&self, bytes: u64, deadline: Deadline) -> Result<Duration, RateExceeded> {
+        let pace = &mut self.current_state().bytes;
+        pace.schedule_page(bytes, patience_until(deadline)).ok_or_else(|| {
+            let wait = pace.wait_min(pace.queued);
+            RateExceeded { unit: pace.unit, per_second: pace.per_second, wait }.with_pause()
+        })
     }
 
     /// Returns the demand to report to other nodes; `None` if there is none.
@@ -219,8 +236,14 @@ impl State {
     fn admit(&mut self, kind: OperationKind, [operations, bytes]: [u64; 2]) -> Duration {
         self.operations.charge(operations);
         self.bytes.charge(bytes);
-        let least = if kind == OperationKind::Scan { SCAN_BYTES_MIN } else { 0 };
-        self.bytes.reserve(self.response_bytes[kind as usize].max(least))
+        let expected = self.response_bytes[kind as usize];
+        match kind {
+            OperationKind::Write | OperationKind::Lookup => self.bytes.reserve(expected),
+            OperationKind::Scan => self.bytes.reserve(expected.max(SCAN_BYTES_MIN)),
+            OperationKind::Page => {
+                self.bytes.reserve_at_most(expected.max(SCAN_BYTES_MIN), PAGE_DELAY_MAX)
+            }
+        }
     }
 
     /// Appends a waiter that may wait for `patience`, and returns its ticket number.
@@ -308,16 +331,9 @@ impl RateExceeded {
     }
 }
 
-impl Admitted {
-    /// Whether it reserves any bytes, which it does only under a limit on bytes.
-    pub fn has_reserved(&self) -> bool {
-        !self.reserved.is_zero()
-    }
-}
-
 impl Drop for Admitted {
     fn drop(&mut self) {
-        if self.has_reserved() {
+        if !self.reserved.is_zero() {
             self.budget.current_state().refund(self.reserved);
         }
     }
@@ -332,4 +348,9 @@ impl Drop for QueueTicket<'_> {
             state.refund(reserved);
         }
     }
+}
+
+/// Returns the longest wait of an operation, which leaves a quarter of its time for the rest.
+fn patience_until(deadline: Deadline) -> Duration {
+    deadline.remaining() / 4 * 3
 }

@@ -11,6 +11,11 @@
 //! recent responses of its kind had, until it is charged. Otherwise all waiting reads would be
 //! admitted at once.
 //!
+//! A *page* of a scan of several ranges may wait long for one of them, so its reservation delays
+//! others only briefly. Many slow pages can thus be in progress together. Each is held back at its
+//! end until the pages that were complete before it are paid off. Time that has paid off a
+//! reservation is credited with its refund, since the keyspace could not use it.
+//!
 //! Invariants:
 //! * Operations are admitted in the order of their arrival.
 //! * An operation is rejected only if the queue is full, or if it cannot be served in time. A

@@ -33,6 +33,8 @@ pub(super) struct Pace {
     debt: Duration,
     /// The reservations of operations in flight, which were added to the debt provisionally.
     reserved: Duration,
+    /// The cost of returned pages that is not paid off. It is never more than the debt.
+    page_debt: Duration,
     /// The known cost of the waiting operations.
     pub queued: Duration,
     /// The sum of all charges, which decays over [`DEMAND_WINDOW`].
@@ -48,6 +50,7 @@ impl Pace {
             share: WHOLE,
             debt: zero,
             reserved: zero,
+            page_debt: zero,
             queued: zero,
             recent: zero,
         }
@@ -60,10 +63,16 @@ impl Pace {
 
     /// Pays off debt for the time that has passed.
     pub fn advance(&mut self, elapsed: Duration) {
-        self.debt = self.debt.saturating_sub(elapsed.saturating_mul(self.share) / WHOLE);
+        let paid = self.paid_in(elapsed);
+        self.debt = self.debt.saturating_sub(paid);
+        self.page_debt = self.page_debt.saturating_sub(paid).min(self.debt);
         let kept_nanos = DEMAND_WINDOW.saturating_sub(elapsed).as_nanos();
         let recent_nanos = self.recent.as_nanos() * kept_nanos / DEMAND_WINDOW.as_nanos();
         self.recent = Duration::from_nanos(u64::try_from(recent_nanos).unwrap_or(u64::MAX));
+    }
+
+    fn paid_in(&self, time: Duration) -> Duration {
+        time.saturating_mul(self.share) / WHOLE
     }
 
     pub fn charge(&mut self, amount: u64) {
@@ -83,10 +92,35 @@ impl Pace {
 
     /// Adds `amount` to the debt until the result is passed to [`Pace::refund`].
     pub fn reserve(&mut self, amount: u64) -> Duration {
-        let cost = self.cost(amount);
+        self.reserve_cost(self.cost(amount))
+    }
+
+    /// Like [`Pace::reserve`], but delays the next operation by no more than `delay_max`.
+    pub fn reserve_at_most(&mut self, amount: u64, delay_max: Duration) -> Duration {
+        let cost_max = (BURST + self.paid_in(delay_max)).saturating_sub(self.debt);
+        self.reserve_cost(self.cost(amount).min(cost_max))
+    }
+
+    fn reserve_cost(&mut self, cost: Duration) -> Duration {
         self.debt += cost;
         self.reserved += cost;
         cost
+    }
+
+    /// Returns the time until earlier pages are paid off, and puts a page of `amount` behind them;
+    /// `None` if that is longer than `patience`, or if their cost would be partly forgiven. The
+    /// amount must have been charged. A page that fits into the burst does not wait.
+    pub fn schedule_page(&mut self, amount: u64, patience: Duration) -> Option<Duration> {
+        let cost = self.cost(amount);
+        if cost <= BURST {
+            return Some(Duration::ZERO);
+        }
+        let wait = self.time_to_pay(self.page_debt);
+        if wait > patience || !wait.is_zero() && self.page_debt + cost > BURST + DEBT_MAX {
+            return None;
+        }
+        self.page_debt += cost;
+        Some(wait)
     }
 
     pub fn refund(&mut self, reserved: Duration) {

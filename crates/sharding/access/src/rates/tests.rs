@@ -193,3 +193,16 @@ async fn budgets_outlive_changes_of_the_map_that_do_not_concern_them() {
     assert!(rates.of(&map, RangeId(5)).is_none());
     assert!(rates.are_unlimited(Revision(3)) && !rates.are_unlimited(Revision(4)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn page_is_held_back_unless_it_is_small_or_its_cost_would_be_forgiven() {
+    let (budget, _) = budget(0, 1_000);
+    let schedule = |bytes| {
+        budget.charge_response(OperationKind::Page, bytes);
+        budget.schedule_page(bytes, Deadline::after(600 * SECOND)).ok()
+    };
+    assert_eq!(schedule(40_100), Some(Duration::ZERO));
+    assert_eq!(schedule(100), Some(Duration::ZERO));
+    assert_eq!(schedule(10_000), Some(40 * SECOND));
+    assert_eq!(schedule(20_000), None);
+}

@@ -71,7 +71,7 @@ impl KvService {
     ) -> Option<(Result<ScanPage, ApiError>, ScanState)> {
         let started = self.timer.now();
         let measurement = self.meter.read(call, state.keyspace()?);
-        let (scan, page) = match state {
+        let (mut scan, page) = match state {
             ScanState::Begin(request) => match self.first_page(call, *request).await {
                 Ok(begun) => begun,
                 Err(error) => {
@@ -88,6 +88,11 @@ impl KvService {
                 (*scan, gate.hold_later_page(bytes_of(&page)).and(page))
             }
             ScanState::End => return None,
+        };
+        let usage = std::mem::take(&mut scan.merge.usage);
+        let page = match page {
+            Ok(page) => self.router.rates().release_page(usage, call.deadline).await.map(|()| page),
+            failed => failed,
         };
         let level = Some(scan.request.read.level);
         if let Some(measurement) = measurement {
@@ -361,6 +366,7 @@ mod tests {
     use std::sync::atomic::Ordering::Relaxed;
     use std::time::Duration;
 
+    use futures_util::future::join_all;
     use holdfast_kv as kv;
     use holdfast_model::{Span, position};
     use holdfast_runtime::account::RequestMemory;
@@ -368,7 +374,8 @@ mod tests {
     use super::*;
     use crate::merge::CHUNK_BYTES_MIN;
     use crate::testing::{
-        Elsewhere, call, gateway_beside, limit_operations, with_common_version, with_response,
+        Elsewhere, call, gateway_beside, limit_rate, with_common_version, with_response,
+        with_running_clock,
     };
 
     /// Returns 30 common prefixes with 20 keys each.
@@ -474,7 +481,7 @@ mod tests {
         let entries = stored(&Bytes::from(vec![0; 30_000]));
         let elsewhere = Arc::new(Elsewhere { entries, admits: Some(0), ..Elsewhere::default() });
         let gateway = with_common_version(&gateway_beside(elsewhere.clone(), 2), 7);
-        limit_operations(&gateway, 2);
+        limit_rate(&gateway, 2, 0);
         let mut pages = gateway.scan(&call(), Scan::default());
         // The page takes more than a part of each range.
         let page = pages.next().await.unwrap().unwrap();
@@ -488,11 +495,71 @@ mod tests {
     async fn node_without_replicas_applies_the_rate_to_its_scans() {
         let elsewhere = Arc::new(Elsewhere::default());
         let gateway = with_common_version(&gateway_beside(elsewhere.clone(), 64), 7);
-        limit_operations(&gateway, 10);
+        limit_rate(&gateway, 10, 0);
         gateway.scan(&call(), Scan::default()).next().await.unwrap().unwrap();
         let refused = gateway.scan(&call(), Scan::default()).next().await.unwrap().unwrap_err();
         assert_eq!(refused.retry_after(), Some(Duration::from_millis(6_300)), "{refused}");
         assert_eq!(elsewhere.requests.load(Relaxed), 1);
+    }
+
+    /// Starts `count` scans of 64 ranges with one value at once, at 10,000 operations and 100 KB
+    /// per second. Returns the milliseconds that each took, and the bytes that were read.
+    async fn scan_together(
+        count: usize,
+        value_bytes: usize,
+        delay_ms: u64,
+    ) -> (Vec<Result<u128, ApiError>>, usize) {
+        let entries = [("a".into(), vec![0; value_bytes].into())].into();
+        let (spans, delay) = (Span::split_ring(64), Duration::from_millis(delay_ms));
+        let elsewhere = Arc::new(Elsewhere { entries, spans, delay, ..Elsewhere::default() });
+        let gateway = with_common_version(&gateway_beside(elsewhere.clone(), 64), 7);
+        let gateway = with_running_clock(&gateway);
+        limit_rate(&gateway, 10_000, 100_000);
+        let call = call();
+        let scan = async |_| {
+            gateway.scan(&call, Scan::default()).next().await.unwrap()?;
+            Ok(1_000 - call.deadline.remaining().as_millis())
+        };
+        (join_all((0..count).map(scan)).await, elsewhere.value_bytes.load(Relaxed))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn concurrent_scans_of_long_values_keep_to_the_rate() {
+        let (scans, bytes) = scan_together(8, 500_000, 40).await;
+        assert_eq!((scans.iter().flatten().count(), bytes), (1, 500_000), "{scans:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_scan_does_not_wait_for_later_ones() {
+        let (scans, _) = scan_together(20, 10, 300).await;
+        assert!(matches!(scans[0], Ok(300)), "{scans:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_scans_respond_at_the_rate_and_are_all_charged() {
+        let (scans, _) = scan_together(3, 50_000, 300).await;
+        let [Ok(300), Ok(550..=750), Err(rejected)] = &scans[..] else { panic!("{scans:?}") };
+        assert!(rejected.retry_after() > Some(Duration::from_millis(800)), "{rejected}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_scan_does_not_wait_for_its_own_operations() {
+        let (entries, spans) = (stored(&"v".into()), Span::split_ring(64));
+        let delay = Duration::from_millis(200);
+        let elsewhere = Arc::new(Elsewhere { entries, spans, delay, ..Elsewhere::default() });
+        let gateway = with_common_version(&gateway_beside(elsewhere, 64), 7);
+        limit_rate(&gateway, 10, 100_000);
+        let page = gateway.scan(&call(), Scan::default()).next().await.unwrap().unwrap();
+        assert_eq!(page.entries.len(), 600);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn range_that_rejects_its_first_read_does_not_fail_the_page() {
+        let (entries, spans) = (stored(&"v".into()), Span::split_ring(2));
+        let elsewhere = Elsewhere { entries, spans, admits: Some(1), ..Elsewhere::default() };
+        let gateway = with_common_version(&gateway_beside(Arc::new(elsewhere), 2), 7);
+        let page = gateway.scan(&call(), Scan::default()).next().await.unwrap().unwrap();
+        assert_eq!(page.entries.len(), 600);
     }
 
     #[tokio::test(start_paused = true)]

@@ -17,8 +17,8 @@
 //!
 //! A `MergingScan` combines one `Cursor` per range in key order, and a cursor's `pinned` is its
 //! read point. `MergingScan::pin` is round 1, and `MergingScan::fill` returns a page of results.
-//! Their last argument, `passed_rate_limit`, means that the request has passed its rate limit and
-//! is not rejected again.
+//! Their last argument, `passed_rate_limit`, means that the request has passed its rate limit, so
+//! that its reads do not wait again.
 
 use holdfast_access::Interval;
 use holdfast_env::sometimes;
@@ -64,7 +64,7 @@ impl KvService {
             // Cursors that are pinned in advance need no second round.
             let is_fixed = merge.cursors.iter().all(|cursor| cursor.pinned.is_some());
             let page = async {
-                // Permissions and rates are checked here, before the scan can delay writers.
+                // The scan is authorized and admitted here, before it can delay writers.
                 let passed_rate_limit = attempts > 0 || request.read.passed_rate_limit;
                 merge.pin(call, self.scan_context(), passed_rate_limit).await?;
                 match is_fixed || self.is_one_moment(call, request, interval, merge).await? {

@@ -57,7 +57,7 @@ impl Executor {
         // versions that only kept marks retain.
         let budget = self.rates.budget(range, who).filter(|_| access == PageAccess::History);
         let _admitted = match &budget {
-            Some(budget) => self.rates.admit_pages(budget, 1, false, deadline).await?,
+            Some(budget) => Some(self.rates.admit_history(budget, deadline).await?),
             None => None,
         };
         // Backups get a smaller share of their rate while the node's writes are slow.
@@ -81,7 +81,7 @@ impl Executor {
         }
         check_source(replica, query, access)?;
         if let Some(budget) = &budget {
-            self.rates.charge_pages(budget, 1, page.bytes);
+            self.rates.charge_history(budget, page.bytes);
         }
         let header = Header { epoch, ..self.topology.header_of(replica) };
         Ok(v1::BackupReadResponse { timeline, ..backup_messages::page(header, page) })

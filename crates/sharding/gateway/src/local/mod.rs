@@ -40,7 +40,7 @@ pub(crate) use epochs::compare_epochs;
 pub(crate) use hot_keys::HotKeyCounter;
 pub(crate) use leadership::{Leadership, leader_lost};
 pub(crate) use lock_wait::step_deadline;
-pub(crate) use rates::RateLimiter;
+pub(crate) use rates::{PageUsage, RateLimiter};
 pub(crate) use scans::LocalScan;
 
 /// Maximum number of attempts to authorize a request while the keyspace's users keep changing.

@@ -21,7 +21,6 @@
 //!   that claims its keys does not wait again.
 //! * If no keyspace has a rate, an operation costs a comparison of two numbers.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,7 +31,7 @@ use holdfast_model::{KeyspaceId, RangeId};
 use holdfast_replica::adds_data;
 use holdfast_runtime::account::{Accounts, Resource};
 use holdfast_runtime::stages::{self, Stage};
-use holdfast_runtime::{Deadline, timeout};
+use holdfast_runtime::{Deadline, sleep};
 use holdfast_wire::peer::v1::RateDemand;
 use prost::Message;
 
@@ -51,9 +50,6 @@ use crate::types::{ApiError, ApiResponse, Observer};
 /// Maximum size of an exempt delete or transaction. It is replicated whole, although it stores
 /// nothing.
 const EXEMPT_BYTES_MAX: usize = 64 * 1024;
-/// Longest time for which a scan of several ranges reserves bytes. It may wait for a range without
-/// a leader, while its reservation blocks the keyspace's other ranges.
-const RESERVATION_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// Applies the rates of keyspaces to the operations that this node serves.
 pub(crate) struct RateLimiter {
@@ -61,6 +57,14 @@ pub(crate) struct RateLimiter {
     topology: Arc<Topology>,
     observer: Arc<dyn Observer>,
     accounts: Accounts,
+}
+
+/// The use of its keyspace's rate by the current page of a scan of several ranges.
+#[derive(Default)]
+pub(crate) struct PageUsage {
+    admitted: Option<Admitted>,
+    /// The budget that was charged for reads, and their bytes.
+    charged: Option<(Arc<Budget>, u64)>,
 }
 
 struct ThisNode {
@@ -227,62 +231,76 @@ impl RateLimiter {
         }
     }
 
-    /// Runs the reads of a scan in `count` ranges once they are admitted, and charges for them. If
-    /// they outlast their reservation, their responses are held back until they are admitted again.
-    /// Reads that have `passed_rate_limit` neither wait nor reserve. The bytes of responses that
-    /// are rejected are not charged.
+    /// Runs the reads of a scan in `count` ranges once they are admitted, and charges for them.
+    /// Reads that have `passed_rate_limit` do not wait. Pass `usage` to [`Self::release_page`].
     ///
     /// # Errors
-    /// [`ApiError::Overloaded`].
+    /// [`ApiError::Overloaded`] if nothing was read.
     pub(crate) async fn pace_scans<T>(
         &self,
-        budget: &Arc<Budget>,
+        (budget, usage): (&Arc<Budget>, &mut PageUsage),
         count: usize,
         passed_rate_limit: bool,
         deadline: Deadline,
         read: impl Future<Output = Vec<(Result<ReadResponse, ApiError>, T)>>,
     ) -> Result<Vec<(Result<ReadResponse, ApiError>, T)>, ApiError> {
-        let admitted = self.admit_pages(budget, count, passed_rate_limit, deadline).await?;
-        let mut read = pin!(read);
-        let (responses, _admitted) = match admitted.filter(Admitted::has_reserved) {
-            None => (read.await, None),
-            Some(admitted) => match timeout(RESERVATION_TIME_MAX, &mut read).await {
-                Ok(responses) => (responses, Some(admitted)),
-                Err(_) => {
-                    drop(admitted);
-                    (read.await, self.admit_pages(budget, 0, false, deadline).await?)
-                }
-            },
-        };
-        let served = responses.iter().filter_map(|(served, _)| served.as_ref().ok());
-        let bytes = served.clone().map(|served| bytes_of(&served.reply)).sum();
-        self.charge_pages(budget, served.count(), bytes);
-        Ok(responses)
-    }
-
-    /// Like [`RateLimiter::admit_query`], for `count` pages of ranges, in a scan or of history.
-    ///
-    /// # Errors
-    /// [`ApiError::Overloaded`].
-    pub(super) async fn admit_pages(
-        &self,
-        budget: &Arc<Budget>,
-        count: usize,
-        passed_rate_limit: bool,
-        deadline: Deadline,
-    ) -> Result<Option<Admitted>, ApiError> {
         let amounts = [count as u64, 0];
         if passed_rate_limit {
             budget.charge(amounts);
-            return Ok(None);
+        } else {
+            // It must not wait for its own reservation.
+            usage.admitted = None;
+            let admitted = self.admit(budget, OperationKind::Page, amounts, deadline).await?;
+            usage.admitted = Some(admitted);
         }
-        self.admit(budget, OperationKind::Scan, amounts, deadline).await.map(Some)
+        let responses = read.await;
+        let served = responses.iter().filter_map(|(served, _)| served.as_ref().ok());
+        let bytes = served.clone().map(|served| bytes_of(&served.reply) as u64).sum();
+        budget.charge_response(OperationKind::Page, bytes);
+        self.observer.served(budget.keyspace(), served.count() as u64, bytes);
+        usage.charged.get_or_insert_with(|| (budget.clone(), 0)).1 += bytes;
+        Ok(responses)
     }
 
-    /// Charges for such pages, which have `bytes` in total.
-    pub(super) fn charge_pages(&self, budget: &Budget, count: usize, bytes: usize) {
+    /// Waits until a complete page may be returned.
+    ///
+    /// # Errors
+    /// [`ApiError::Overloaded`].
+    pub(crate) async fn release_page(
+        &self,
+        PageUsage { admitted, charged }: PageUsage,
+        deadline: Deadline,
+    ) -> Result<(), ApiError> {
+        drop(admitted);
+        let Some((budget, bytes)) = charged else { return Ok(()) };
+        match budget.schedule_page(bytes, deadline) {
+            Ok(Duration::ZERO) => Ok(()),
+            scheduled => {
+                let waiting = async {
+                    sleep(scheduled?).await;
+                    Ok(())
+                };
+                self.wait_for(&budget, waiting).await
+            }
+        }
+    }
+
+    /// Like [`RateLimiter::admit_query`], for a page of a range's history.
+    ///
+    /// # Errors
+    /// [`ApiError::Overloaded`].
+    pub(super) async fn admit_history(
+        &self,
+        budget: &Arc<Budget>,
+        deadline: Deadline,
+    ) -> Result<Admitted, ApiError> {
+        self.admit(budget, OperationKind::Scan, [1, 0], deadline).await
+    }
+
+    /// Charges for such a page.
+    pub(super) fn charge_history(&self, budget: &Budget, bytes: usize) {
         budget.charge_response(OperationKind::Scan, bytes as u64);
-        self.observer.served(budget.keyspace(), count as u64, bytes as u64);
+        self.observer.served(budget.keyspace(), 1, bytes as u64);
     }
 
     async fn admit(
@@ -295,12 +313,20 @@ impl RateLimiter {
         if let Some(admitted) = budget.try_admit(kind, amounts) {
             return Ok(admitted);
         }
+        self.wait_for(budget, Box::pin(budget.admit(kind, amounts, deadline))).await
+    }
+
+    /// Runs `waiting`, and records its time and its rejection.
+    async fn wait_for<T>(
+        &self,
+        budget: &Budget,
+        waiting: impl Future<Output = Result<T, RateExceeded>>,
+    ) -> Result<T, ApiError> {
         let keyspace = budget.keyspace();
         let _waiting = self.accounts.of(keyspace).waiting_for(Resource::Rate);
         // Attributes the time from here on to a stage in the log of slow requests.
         let _wait = stages::wait(Stage::Admission);
-        let admitted = Box::pin(budget.admit(kind, amounts, deadline)).await;
-        admitted.map_err(|RateExceeded { unit, per_second, wait }| {
+        waiting.await.map_err(|RateExceeded { unit, per_second, wait }| {
             self.observer.limited(keyspace, unit);
             let what =
                 format!("keyspace {keyspace:?} is limited to {per_second} {unit} per second");

@@ -36,6 +36,7 @@ use holdfast_model::limits::{SCAN_PAGE_BYTES_MAX, SCAN_PAGE_KEYS_MAX};
 use holdfast_model::{KeysDigest, KeyspaceId, RangeId, Span, millis, position};
 use holdfast_runtime::Deadline;
 
+use crate::local::PageUsage;
 use crate::query::{Page, Query, QueryResult, ReadResponse, ReadSpec, ScanQuery, query_limit};
 use crate::router::{RangeScan, Router};
 use crate::timing::RequestTimer;
@@ -332,6 +333,8 @@ pub(crate) struct MergingScan {
     /// The header of the range, if there is only one.
     pub header: Option<Header>,
     pub staleness: Option<Staleness>,
+    /// To be taken after each page.
+    pub usage: PageUsage,
 }
 
 impl MergingScan {
@@ -353,6 +356,7 @@ impl MergingScan {
             page_bytes,
             header: None,
             staleness: None,
+            usage: PageUsage::default(),
         }
     }
 
@@ -526,9 +530,9 @@ impl MergingScan {
         let scan = || router.scan_ranges(call, &self.keyspace, &reads, &now);
         let responses = match &budget {
             Some(budget) => {
-                let (count, deadline) = (reads.len(), call.deadline);
-                Box::pin(rates.pace_scans(budget, count, passed_rate_limit, deadline, scan()))
-                    .await?
+                let (rate, count, deadline) =
+                    ((budget, &mut self.usage), reads.len(), call.deadline);
+                Box::pin(rates.pace_scans(rate, count, passed_rate_limit, deadline, scan())).await?
             }
             None => scan().await,
         };

@@ -94,6 +94,31 @@ pub(crate) fn with_common_version(gateway: &Gateway, common_version: u32) -> Gat
     Gateway::new(GatewayParts { local, ..gateway.shared.parts.clone() })
 }
 
+/// The same, with a clock that follows tokio's time instead of standing still.
+pub(crate) fn with_running_clock(gateway: &Gateway) -> Gateway {
+    let clock = Arc::new(RunningClock { end: Deadline::after(RunningClock::LIFETIME) });
+    Gateway::new(GatewayParts { clock, ..gateway.shared.parts.clone() })
+}
+
+#[derive(Debug)]
+struct RunningClock {
+    end: Deadline,
+}
+
+impl RunningClock {
+    const LIFETIME: Duration = Duration::from_secs(86_400);
+}
+
+impl holdfast_env::Clock for RunningClock {
+    fn monotonic(&self) -> Duration {
+        Self::LIFETIME - self.end.remaining()
+    }
+
+    fn wall(&self) -> Duration {
+        self.monotonic()
+    }
+}
+
 impl ForwardSender for Alone {
     fn forward(
         &self,
@@ -311,11 +336,13 @@ pub(crate) fn gateway_beside(other: Arc<dyn ForwardSender>, ranges: u32) -> Gate
     gateway
 }
 
-/// Gives the keyspace `default` a rate limit.
-pub(crate) fn limit_operations(gateway: &Gateway, per_second: u64) {
+/// Gives the keyspace `default` a rate limit; 0 means none.
+pub(crate) fn limit_rate(gateway: &Gateway, operations_per_second: u64, bytes_per_second: u64) {
     let mut map = ClusterMap::clone(&gateway.shared.parts.map.load());
     map.revision.0 += 1;
-    map.keyspaces.get_mut("default").unwrap().limits.operations_per_second = per_second;
+    let limits = &mut map.keyspaces.get_mut("default").unwrap().limits;
+    limits.operations_per_second = operations_per_second;
+    limits.bytes_per_second = bytes_per_second;
     gateway.shared.parts.map.publish(map);
 }
 
