@@ -8,7 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use holdfast_kv::command::{Condition, Delete, Increment, LeaseGrant, Put};
+use holdfast_kv::command::{
+    Condition, Delete, Increment, LeaseGrant, Put, REPLACING_APPLY_VERSION,
+};
 use holdfast_kv::{Command, Entry, LeaseOutcome, Mutation, Operation, Outcome, Refusal};
 use holdfast_model::{LeaseId, Revision};
 
@@ -57,6 +59,8 @@ pub(super) struct Model {
     pub(super) versions: BTreeMap<Bytes, Vec<usize>>,
     leases: BTreeMap<u64, Lease>,
     compacted: u64,
+    /// The version of the semantics of commands. A new range begins with an earlier one.
+    apply_version: u32,
     /// The time of each timer. Renewals do not move it: it is set again when it fires too early.
     timers: BTreeMap<Subject, u64>,
     /// The timers in the order in which they fire, which decides their revisions: keys last.
@@ -85,6 +89,15 @@ impl Model {
             Operation::Put(put) => self.put(put),
             Operation::Delete(delete) => Ok(self.delete(delete)),
             Operation::Increment(increment) => self.increment(increment),
+            Operation::Configure(configure) => {
+                self.apply_version = self.apply_version.max(configure.apply_version);
+                Ok(Outcome::Noop)
+            }
+            Operation::Txn(txn)
+                if self.apply_version < REPLACING_APPLY_VERSION && txn.replaces_interval() =>
+            {
+                Err(Refusal::NotReady)
+            }
             Operation::Txn(txn) => Ok(self.transact(txn)),
             Operation::LeaseGrant(grant) => self.grant_lease(grant),
             Operation::LeaseRevoke(revoke) => self.end_lease(revoke.id).map(Outcome::Lease),

@@ -49,7 +49,9 @@ impl Model {
             return known.clone();
         }
         let outcome = self.operate(operation);
-        self.use_session(&tag.client)?.outcomes.insert(seq, outcome.clone());
+        if outcome != Err(Refusal::NotReady) {
+            self.use_session(&tag.client)?.outcomes.insert(seq, outcome.clone());
+        }
         outcome
     }
 
