@@ -119,6 +119,17 @@ impl Replica {
         self.inner.disk_wait.is_long()
     }
 
+    /// Returns the node of the next leader or candidate, if this replica was deposed and still has
+    /// the role of a leader because it [waits](Self::waits_for_disk) to save that vote.
+    pub fn pending_successor(&self) -> Option<NodeId> {
+        if !self.waits_for_disk() || !self.is_leader() {
+            return None;
+        }
+        let successor = self.inner.network.published.vote()?.node_id;
+        let node = self.membership().members.get(&successor).copied();
+        node.filter(|_| successor != self.inner.options.replica)
+    }
+
     /// Returns the time since the last command that is applied here, as far as this replica knows;
     /// [`Duration::MAX`] if there is none. Changes of members are not commands. Cost: some short
     /// locks.

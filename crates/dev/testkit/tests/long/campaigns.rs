@@ -63,6 +63,8 @@ fn undirected_seeds_have_no_phantom_and_sweep_their_leases() {
 test_seeds! {
     logs_with_intervals_and_initial_ttls_replay_in_the_model, run_replayed:
     seed_14 seed_28
+    // An interval is replaced before its range has the apply version for that.
+    seed_1288
 }
 
 fn run_replayed(seed: u64) {
@@ -89,6 +91,15 @@ fn run_steady(seed: u64) {
     assert_good(&report);
     let has_held = |line: &String| line.contains("the promise has held");
     assert!(report.trace.lines().iter().any(has_held), "the status allowed no failure");
+}
+
+/// A node without a replica forwards to a leader that cannot save its vote for the next one.
+#[test]
+fn deposed_leader_whose_disk_hangs_redirects_forwarded_requests() {
+    let report = run_with(1_264, Options::swarm(1_264));
+    assert_good(&report);
+    let has_left = |line: &String| line.contains("has a disk that is not responding");
+    assert!(report.trace.lines().iter().any(has_left), "no leader's disk hangs");
 }
 
 #[test]

@@ -81,6 +81,10 @@ impl Published {
         }
     }
 
+    pub(crate) fn vote(&self) -> Option<LeaderId> {
+        self.0.lock().vote
+    }
+
     /// Raises the commit index, and returns whether it was lower.
     pub(crate) fn raise_committed(&self, committed: Option<LogId>) -> bool {
         let mut state = self.0.lock();

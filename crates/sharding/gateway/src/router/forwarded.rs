@@ -22,8 +22,9 @@ use super::messages::{
 use super::pages::page_of;
 use super::{Router, response_deadline};
 use crate::auth::Identity;
+use crate::convert;
 use crate::query::Query;
-use crate::types::ApiError;
+use crate::types::{ApiError, ReadLevel};
 
 impl Router {
     /// Serves a request that another node forwarded, only from a replica of this node.
@@ -37,6 +38,13 @@ impl Router {
             return Box::pin(self.serve_page(&request, page)).await;
         }
         let replica = self.topology.require_local_voter(RangeId(request.range_id))?;
+        // The request would wait for the disk until its deadline, and so would the next one: the
+        // cluster map may list this node as the leader for long.
+        if let Some(successor) = replica.pending_successor()
+            && request.work.as_ref().is_some_and(needs_leader)
+        {
+            return Err(self.topology.not_leader(replica.options().range, Some(successor)));
+        }
         let time = Duration::from_millis(request.deadline_ms);
         // Slightly before the sender's deadline, so that the response arrives in time.
         let deadline = response_deadline(self.validator.limits.deadline(Some(time)));
@@ -95,5 +103,14 @@ impl Router {
         })?;
         self.validator.validate(who, &command)?;
         Ok(command)
+    }
+}
+
+/// Whether `work` can succeed only with the leader of its range. A list of scans has many ranges.
+pub(super) fn needs_leader(work: &Work) -> bool {
+    match work {
+        Work::Read(read) => convert::level_from(read.level()) != ReadLevel::Follower,
+        Work::Scans(_) => false,
+        Work::Command(_) | Work::LockWait(_) => true,
     }
 }

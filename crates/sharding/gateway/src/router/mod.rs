@@ -58,7 +58,6 @@ use holdfast_wire::peer::v1::forward_request::Work;
 use prost::Message as _;
 
 use crate::auth::Identity;
-use crate::convert;
 use crate::forward::{ForwardError, ForwardSender};
 use crate::local::{Executor, RateLimiter};
 use crate::memory::{ResponseBudget, too_large};
@@ -70,6 +69,7 @@ use crate::topology::{Locator, Target, Topology, not_hosted, with_id};
 use crate::types::{ApiError, CallContext, Header, ReadLevel, SessionTag};
 use crate::validation::Validator;
 use failures::RecentFailures;
+use forwarded::needs_leader;
 use leaderless::LeaderlessVoters;
 use seen_revisions::SeenRevisions;
 pub use seen_revisions::SeenRevisionsView;
@@ -520,11 +520,7 @@ impl Router {
         work: Work,
     ) -> Result<peer::ForwardResponse, ForwardError> {
         let left = call.deadline.remaining();
-        let needs_leader = match &work {
-            Work::Read(read) => convert::level_from(read.level()) != ReadLevel::Follower,
-            Work::Scans(_) => false,
-            _ => true,
-        };
+        let needs_leader = needs_leader(&work);
         let request = self.forward_request(call, range, work, left);
         let response = self.send_request(node, request, left).await;
         if let (true, Ok(response)) = (needs_leader, &response) {
