@@ -90,6 +90,7 @@ impl Router {
     ) -> Result<ForwardResponse, ApiError> {
         self.topology.local.check_serving()?;
         let home = self.topology.require_local_voter(RangeId(request.range_id))?;
+        self.redirect_if_deposed(&home)?;
         let time = Duration::from_millis(request.deadline_ms);
         // Slightly before the sender's deadline, so that the response arrives in time.
         let deadline = response_deadline(self.validator.limits.deadline(Some(time)));

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_kv as kv;
 use holdfast_model::RangeId;
+use holdfast_replica::Replica;
 use holdfast_runtime::stages;
 use holdfast_wire::peer::v1::forward_request::Work;
 use holdfast_wire::peer::v1::{ForwardRequest, ForwardResponse};
@@ -38,12 +39,8 @@ impl Router {
             return Box::pin(self.serve_page(&request, page)).await;
         }
         let replica = self.topology.require_local_voter(RangeId(request.range_id))?;
-        // The request would wait for the disk until its deadline, and so would the next one: the
-        // cluster map may list this node as the leader for long.
-        if let Some(successor) = replica.pending_successor()
-            && request.work.as_ref().is_some_and(needs_leader)
-        {
-            return Err(self.topology.not_leader(replica.options().range, Some(successor)));
+        if request.work.as_ref().is_some_and(needs_leader) {
+            self.redirect_if_deposed(&replica)?;
         }
         let time = Duration::from_millis(request.deadline_ms);
         // Slightly before the sender's deadline, so that the response arrives in time.
@@ -89,6 +86,15 @@ impl Router {
             // The first range must be here, because its keyspace is charged for the whole list.
             Some(Work::Scans(scans)) => Box::pin(self.serve_scans(who, scans, deadline)).await,
             None => Err(ApiError::Malformed("a forwarded request has no operation".into())),
+        }
+    }
+
+    /// Rejects a request for a leader that cannot save its vote for the next one. It would wait
+    /// until its deadline, and so would later ones while the cluster map lists this node.
+    pub(super) fn redirect_if_deposed(&self, replica: &Replica) -> Result<(), ApiError> {
+        match replica.pending_successor() {
+            None => Ok(()),
+            successor => Err(self.topology.not_leader(replica.options().range, successor)),
         }
     }
 
