@@ -19,7 +19,8 @@
 //! Invariants:
 //! * Operations are admitted in the order of their arrival.
 //! * An operation is rejected only if the queue is full, or if it cannot be served in time. A
-//!   reservation delays others, but is no reason to reject them early.
+//!   reservation delays others, but is no reason to reject them early. A complete page is also
+//!   rejected if it and the pages before it exceed the largest debt.
 
 mod budget;
 mod pace;

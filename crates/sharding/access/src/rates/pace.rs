@@ -33,7 +33,7 @@ pub(super) struct Pace {
     debt: Duration,
     /// The reservations of operations in flight, which were added to the debt provisionally.
     reserved: Duration,
-    /// The cost of returned pages that is not paid off. It is never more than the debt.
+    /// The cost of returned pages that is not paid off. `advance` limits it to the debt.
     page_debt: Duration,
     /// The known cost of the waiting operations.
     pub queued: Duration,
